@@ -206,6 +206,8 @@ EXPLAINED = (
             "Run `ratchet accept-loss NAME --dry-run --reason …` to list the lost offsets.",
             "Run it without `--dry-run` to continue after them.",
             "Increase the topic's retention, or run the pipeline more often.",
+            "If a replay failed, its previous result remains and there is no loss to accept. Set `keep_records` in the "
+            "spec, so that later transactions can be replayed without Kafka.",
         ),
     ),
     Explanation(
@@ -322,8 +324,9 @@ EXPLAINED = (
         "nothing; the previous result remains",
         (
             "Read the reason in the message. Deletion, compaction, expiry, erasure and pruning cannot be undone.",
-            "To keep future transactions replayable for longer, increase the topic's `retention.ms` and "
-            "`retention.bytes`, and the spec's `keep_deltas` or `keep`.",
+            "To keep future transactions replayable for longer, set or increase `keep_records` in the spec. Without "
+            "it, increase the topic's `retention.ms` and `retention.bytes`, and the spec's `keep_deltas`.",
+            "Run `ratchet validate`, which names the limits that remain with `keep_records`, such as a sink's `keep`.",
         ),
     ),
     Explanation(

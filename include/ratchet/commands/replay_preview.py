@@ -13,6 +13,7 @@ from ratchet.commands.output import print_lines
 from ratchet.commands.progress import progress
 from ratchet.commands.retained_offsets import retained_offsets
 from ratchet.ledger.connection import Ledger
+from ratchet.operate.replays.advice import lookup_warning
 from ratchet.operate.replays.diff import Difference, differences, lines_of
 from ratchet.operate.replays.plan import Selection, describe, plan
 from ratchet.spec.pipeline import Pipeline
@@ -32,7 +33,9 @@ def preview(ledger: Ledger, spec: Pipeline, selection: Selection, *, as_json: bo
     if planned.txids and not spark:
         planned = replace(planned, notes=(*planned.notes, _WITHOUT_SPARK))
     # The comparison of a txid range reports the transactions that it leaves out.
-    print_lines(describe(replace(planned, notes=()) if spark and txids else planned), err=as_json)
+    print_lines(
+        describe(replace(planned, notes=tuple(lookup_warning(spec))) if spark and txids else planned), err=as_json
+    )
     if spark and (compared := txids or planned.txids):
         results = _compare(ledger, spec, spark, compared, selection, err=as_json)
         planned = replace(planned, differences=tuple(results))

@@ -26,7 +26,7 @@ from ratchet.ledger.rows import Binding, Line, Replay, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, move, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, clause, counted, utc
-from ratchet.protocol import claims, cutoffs, decoders, due, halts, replays, sizing, tombstones
+from ratchet.protocol import claims, cutoffs, decoders, due, halts, offline, replays, sizing, tombstones
 from ratchet.protocol.allocate import (
     OffsetsRequest,
     OffsetsResponse,
@@ -130,12 +130,16 @@ def begin(
                 if record_size and found.is_for_plan:
                     kafka = replace(kafka, capacity=sizing.measure(ledger, spec, kafka.offsets, record_size))
                 continue
-            except (TopicChanged, UnknownTopic) as error:
-                if not found.is_for_plan:
-                    raise
-                # Kafka has none of the line's records any more, but the ledger has those of a release.
+            except offline.KAFKA_ERRORS as error:
+                # The ledger has kept records, and those of a release.
+                is_gone = found.is_for_plan and isinstance(error, TopicChanged | UnknownTopic)
                 with ledger.begin(dry_run=dry_run) as conn:
-                    found = _replay(conn, spec, run, wants, error, only_releases=True)
+                    if begun := _instead_of_load(conn, spec, run, asked, wants, error):
+                        return begun
+                    found = _replay(conn, spec, run, wants, error, without_kafka=True) if is_gone else error
+        elif isinstance(found, RecordsLost):
+            with ledger.begin(dry_run=dry_run) as conn:
+                found = _instead_of_load(conn, spec, run, asked, wants, found) or found
         has_other_work = isinstance(found, Begun) and found.how in ("adopted", "resumed", "replayed")
         is_busy = not (dry_run or for_request) and (isinstance(found, Halted) or has_other_work)
         unheard = due.fetch_and_mark_due(ledger, spec, kafka_offsets) if wants.asks and is_busy else None
@@ -202,6 +206,9 @@ def _decide(
     if wants.for_request:
         return _for_request(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True), kafka, wants)
     found = _resume(conn, spec, line, run, kafka)
+    if not found and wants.replay_first:
+        # An abandoned load may be waiting for Kafka.
+        found = _kept_revision(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True), in_order=True)
     found = found or _adopt(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True), kafka)
     if found:
         return found
@@ -218,18 +225,49 @@ def _replay(
     wants: RunLimits,
     nothing: Skipped | RatchetError,
     *,
-    only_releases: bool = False,
+    without_kafka: bool = False,
 ) -> Begun | Skipped | RatchetError:
     """The revision that is asked for and due, else `nothing`; a run with a data interval is kept for that."""
     line = lock_pipeline(conn, spec.name)
     if line is None or wants.interval_end is not None or wants.for_request:
         return nothing
-    begun, lost = replays.begin_next(conn, spec, line, run, only_releases=only_releases)
+    begun, lost = replays.begin_next(conn, spec, line, run, without_kafka=without_kafka)
     if begun is None and isinstance(nothing, Skipped):
         return replace(nothing, message="; ".join((nothing.message, *lost)))
     if begun is None:
         return nothing
     return _replayed(conn, spec, *begun, *lost)
+
+
+def _instead_of_load(
+    conn: Connection,
+    spec: Pipeline,
+    run: Run,
+    asked: dict[tuple[str, str], bool],
+    wants: RunLimits,
+    error: RatchetError,
+) -> Begun | None:
+    """Give a replay of kept records to a run that cannot load, unless the run has specific work to do."""
+    if run.clear_number or wants.interval_end is not None or wants.for_request:
+        return None
+    line = lock_pipeline(conn, spec.name)
+    if line is None or claims.binding_of(conn, run):
+        return None
+    begun = _kept_revision(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True))
+    return begun and replace(begun, message=f"{begun.message}; no new records can be loaded: {error}")
+
+
+def _kept_revision(
+    conn: Connection, spec: Pipeline, line: Line, run: Run, is_active: IsActive, *, in_order: bool = False
+) -> Begun | None:
+    """Adopt or start a revision of kept records. With `in_order`, it does not overtake other queued entries."""
+    if isinstance(adopted := _adopt(conn, spec, line, run, is_active, None, only_kept=True), Begun):
+        return adopted
+    entry = replays.next_due(conn, spec.name, without_kafka=not in_order)
+    if entry is None or not offline.is_kept(conn, spec.name, entry.txid):
+        return None
+    queued, given_up = replays.begin_next(conn, spec, line, run, without_kafka=not in_order)
+    return queued and _replayed(conn, spec, *queued, *given_up)
 
 
 def _replayed(conn: Connection, spec: Pipeline, claim: Claim, wanted: Replay, *lost: str) -> Begun:
@@ -261,6 +299,12 @@ def _for_request(
         is_waiting = row.state == State.PREPARED and not row.revision and waits_for(conn, line, row.txid)
         if not row.claim_ended and not is_waiting:
             return build_result(conn, spec, row.token, "resumed", "assigned to this run")
+    if claims.unclaimed(conn, spec) and (kept := offline.kept_among(conn, spec.name, request.txids)):
+        # Other abandoned work may fail for as long as Kafka is unavailable.
+        if adopted := _adopt(conn, spec, line, run, is_active, kafka, request, only_kept=True):
+            return adopted
+        if queued := replays.begin_next(conn, spec, line, run, txids=sorted(kept))[0]:
+            return _replayed(conn, spec, *queued)
     if adopted := _adopt(conn, spec, line, run, is_active, kafka, request):
         return adopted
     if queued := replays.begin_next(conn, spec, line, run, txids=request.txids)[0]:
@@ -374,11 +418,15 @@ def _adopt(
     is_active: IsActive,
     kafka: OffsetsResponse | None,
     request: Request | None = None,
+    *,
+    only_kept: bool = False,
 ) -> Begun | RatchetError | OffsetsRequest | None:
     """The first of what is abandoned; a claim that nobody ended is ended here, and counts as a failure."""
     unclaimed, halt = claims.unclaimed(conn, spec), halts.halt(conn, spec.name)
     for row in claims.abandoned(unclaimed, is_active, line, halt):
         if request and (row.txid not in request.txids if row.revision else request.is_loaded(row.txid - 1)):
+            continue
+        if only_kept and not (row.revision and offline.is_kept(conn, spec.name, row.txid)):
             continue
         lost_by = row.run_id
         if not row.claim_ended:
@@ -415,6 +463,7 @@ def _taken(
     """
     # The records of a release are in the ledger.
     needs_kafka = row.releases is None and row.state in (State.OPEN, State.PREPARED)
+    needs_kafka = needs_kafka and not (row.revision and offline.is_kept(conn, spec.name, row.txid))
     if needs_kafka and (row.code_hash != spec.code_hash or decoders.is_outdated(spec, row)):
         if kafka is None or kafka.of_all is None or generations.known(conn, line) != kafka.known:
             return replace(ask(conn, line), is_for_plan=False, is_for_decoder=row.code_hash == spec.code_hash)

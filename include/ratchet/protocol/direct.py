@@ -20,7 +20,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_line, read_transaction
 from ratchet.ledger.work import Claim, clause
 from ratchet.logs import get_logger
-from ratchet.protocol import cleanup_errors
+from ratchet.protocol import cleanup_errors, offline
 from ratchet.protocol.delivery import rows as delivery_rows
 from ratchet.protocol.delivery.deliver import Open, current_mark, open_destination, peek_marker, printable
 from ratchet.protocol.failures import record_commit_failure
@@ -217,6 +217,8 @@ def _gone_from_kafka(ledger: Ledger, row: Transaction, logs: Logs | None) -> str
     with ledger.begin() as conn:
         line = read_line(conn, row.pipeline)
         assert line is not None, "a foreign key holds each transaction to its pipeline"
+        if offline.is_kept(conn, row.pipeline, row.txid):
+            return ""
         known = generations.known(conn, line)
     offsets = logs(replace(known.logs, may_lack=True))
     # A topic that was created again has none of the planned records.

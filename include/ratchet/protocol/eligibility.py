@@ -16,7 +16,7 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import events, losses, ranges, slices, topics, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished, read_transaction
-from ratchet.protocol import fills, repair, tombstones
+from ratchet.protocol import fills, offline, repair, tombstones
 from ratchet.protocol.applied import are_applied, newest_whole
 from ratchet.protocol.offsets.topics import first_txids
 from ratchet.protocol.plan import cut_of, read_ranges
@@ -69,11 +69,19 @@ def lasting_cause(failure: str) -> Reason | None:
     return Reason.DELETED if is_deleted else None
 
 
+def retention_advice(spec: Pipeline) -> str:
+    """Return the sentence that follows a report of records that Kafka has deleted."""
+    if spec.keep_records:
+        return "They are beyond the topic's retention, and keep_records did not copy them in time or has expired them"
+    return "To keep later transactions replayable, set keep_records in the spec, or increase the topic's retention"
+
+
 class Eligibility:
     """The rules for one state of the ledger. Methods take sorted txids, and handle thousands with a few queries.
 
-    Kafka is contacted at most once, through `offsets`, and only if the ledger allows some replay. `selected` has
-    the transactions that are replayed together; by default, all others are assumed to be replayed too.
+    Kafka is contacted at most once, through `offsets`, and only if the ledger allows some replay whose records are
+    not kept. `selected` has the transactions that are replayed together; by default, all others are assumed to be
+    replayed too.
     """
 
     def __init__(
@@ -86,7 +94,12 @@ class Eligibility:
     ):
         self.selected = selected
         self.conn, self.spec, self.line, self._offsets = conn, spec, line, offsets
-        self.kafka_checked = False
+        self._has_offsets = self._saw_kept = self._saw_unkept = False
+
+    @property
+    def kafka_checked(self) -> bool:
+        """Whether the records of the transactions that were allowed so far are known to exist."""
+        return self._has_offsets if self._saw_unkept else self._saw_kept
 
     def refusals(self, txids: Sequence[int], *, allow_repairs: bool = True) -> dict[int, Refusal]:
         """Return the transactions whose replay cannot be requested."""
@@ -105,9 +118,14 @@ class Eligibility:
     def _failed(self, txids: Sequence[int], *, accept_loss: bool) -> dict[int, Reason]:
         c, reasons = transactions.c, dict[int, Reason]()
         given_up = is_unfinished(), is_newest(), c.revision > 0, c.halted_at.is_not(None), c.releases.is_(None)
-        query = select(c.txid, c.reason, c.code_hash).where(c.pipeline == self.spec.name, is_selected(c.txid, txids))
+        is_kept = offline.has_manifest(self.spec.name, c.txid).label("is_kept")
+        query = select(c.txid, c.reason, c.code_hash, is_kept).where(
+            c.pipeline == self.spec.name, is_selected(c.txid, txids)
+        )
         for row in self.conn.execute(query.where(*given_up)):
             cause = lasting_cause(row.reason or "")
+            if cause is Reason.DELETED and row.is_kept:
+                continue
             if cause is Reason.DELETED or (cause and not accept_loss and row.code_hash == self.spec.code_hash):
                 reasons[row.txid] = cause
         return reasons
@@ -156,6 +174,7 @@ class Eligibility:
             if not self.obstacles([txid]):
                 command = f"ratchet replay {name} --from {txid} --to {txid} --reason …"
                 remedy = f"If Kafka still has the records, run `{command}`; otherwise {export}"
+                remedy = f"Run `{command}`" if self.kafka_checked else remedy
             raise NotRevisable(f"{name}: transaction {txid}: {problem}; no dead letters were released. {remedy}")
         return applied
 
@@ -296,12 +315,18 @@ class Eligibility:
             if not has_slices:
                 problem = "covers only records that were accepted as lost, so there is nothing to read"
                 yield txid, Reason.ALL_LOST, f"transaction {txid} {problem}"
+            elif offline.is_kept(conn, spec.name, txid):
+                continue
             elif overdue := tombstones.overdue(conn, spec, read_transaction(conn, spec.name, txid)):
                 # The error's remedy applies only to a transaction that is in flight.
                 problem = str(overdue).removeprefix(f"{spec.name}: ").partition(". Run `")[0]
                 yield txid, Reason.TOMBSTONES, f"{problem}. The transaction remains voided"
 
     def _deleted(self, txids: Sequence[int]) -> _Findings:
+        if not offline.needs_kafka(self.conn, self.spec.name, txids):
+            self._saw_kept = True
+            return
+        self._saw_unkept = True
         r, lost = ranges.c, losses.c
         is_recreated = topics.c.topic_id.not_in([each.topic_id for each in self.line.topics])
         beginning = case(self._beginning, value=r.partition, else_=0) if self._beginning else 0
@@ -311,8 +336,13 @@ class Eligibility:
         accepted = select(func.coalesce(func.max(lost.until_offset), 0)).where(*same).scalar_subquery()
         query = select(r.txid).distinct().join(topics, topic_rows.is_of(ranges))
         query = query.where(r.pipeline == self.spec.name, is_selected(r.txid, txids))
+        query = query.where(~offline.has_manifest(self.spec.name, r.txid))
         for txid in self.conn.scalars(query.where(r.from_offset < deleted_until, accepted < deleted_until)):
-            yield txid, Reason.DELETED, f"transaction {txid}: {Reason.DELETED.value}; {_REMAINS}"
+            yield (
+                txid,
+                Reason.DELETED,
+                f"transaction {txid}: {Reason.DELETED.value}; {_REMAINS}. {retention_advice(self.spec)}",
+            )
 
     def _overridden(self, txids: Sequence[int]) -> _Findings:
         for fill, unfillable, omitted in self._fills:
@@ -343,7 +373,8 @@ class Eligibility:
         span = range(gap.first, gap.last + 1)
         oldest = self._first([gap.first], self._outside_history)
         erased = erasures.affected_txids(self.conn, self.spec.name, gap.first, gap.last)
-        deleted = self._first(span if any(self._beginning.values()) else [gap.first], self._deleted)
+        may_lack = self._offsets and offline.needs_kafka(self.conn, self.spec.name, span)
+        deleted = self._first(span if may_lack and any(self._beginning.values()) else [gap.first], self._deleted)
         return gap & Txids.of((*oldest, *erased, *deleted, *self._failed(span, accept_loss=True)))
 
     def _omitted(self, gap: Txids) -> Txids:
@@ -357,7 +388,8 @@ class Eligibility:
             c.halted_at.is_(None),
             c.releases.is_(None),
         )
-        return gap - Txids.of((*self.selected, *self.conn.scalars(select(c.txid).where(*running))))
+        kept = offline.kept_among(self.conn, self.spec.name, range(gap.first, gap.last + 1))
+        return gap - Txids.of((*kept, *self.selected, *self.conn.scalars(select(c.txid).where(*running))))
 
     @cached_property
     def _beginning(self) -> dict[int, int]:
@@ -366,7 +398,7 @@ class Eligibility:
         if offsets is None or any(offsets.topics.ids.get(each.name) != each.topic_id for each in current):
             return {}
         # Only reading a compacted topic shows which later records it still has.
-        self.kafka_checked = not self.spec.source.compacted
+        self._has_offsets = not self.spec.source.compacted
         return offsets.beginning
 
     def _duplicates(self, applied: Transaction) -> str | None:

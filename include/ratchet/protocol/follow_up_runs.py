@@ -14,7 +14,7 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_unfinished, read_line
 from ratchet.ledger.work import counted, name_of
-from ratchet.protocol import due, halts, replays
+from ratchet.protocol import due, halts, offline, replays
 from ratchet.protocol.begin import KafkaOffsets
 from ratchet.protocol.claims import IsActive, abandoned, unclaimed
 from ratchet.protocol.offsets import topics
@@ -77,7 +77,13 @@ def wants_another_run(
     """Return the reason to start another run now, or None. Without `kafka_offsets`, waiting records are ignored."""
     reason = abandoned_work(ledger, spec, is_active)
     if reason is None and kafka_offsets is not None:
-        reason = waiting_records(ledger, spec, kafka_offsets)
+        try:
+            reason = waiting_records(ledger, spec, kafka_offsets)
+        except offline.KAFKA_ERRORS:
+            with ledger.begin() as conn:
+                entry = replays.next_due(conn, spec.name)
+                if entry is None or not offline.is_kept(conn, spec.name, entry.txid):
+                    raise
     return reason or asked_revision(ledger, spec)
 
 

@@ -16,7 +16,7 @@ from ratchet.ledger.schema import replays, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run
-from ratchet.protocol import fills
+from ratchet.protocol import fills, offline
 from ratchet.protocol.revise import release, revise
 from ratchet.spec.pipeline import Pipeline
 
@@ -105,9 +105,10 @@ def cancel_queued(conn: Connection, pipeline: str, first: int, last: int, who: s
     return cancelled
 
 
-def first(conn: Connection, pipeline: str, *, only_releases: bool = False) -> Replay | None:
+def first(conn: Connection, pipeline: str, *, without_kafka: bool = False) -> Replay | None:
     """Return the oldest queued entry."""
-    conditions = (*_is_waiting(pipeline), *([replays.c.releases.is_not(None)] if only_releases else []))
+    is_in_ledger = replays.c.releases.is_not(None) | offline.has_manifest(pipeline, replays.c.txid)
+    conditions = (*_is_waiting(pipeline), *([is_in_ledger] if without_kafka else []))
     return Replay.one_or_none(conn.execute(select(replays).where(*conditions).order_by(replays.c.id).limit(1)))
 
 
@@ -185,9 +186,9 @@ def _is_running(pipeline: str) -> tuple[ColumnElement[bool], ...]:
     return c.pipeline == pipeline, is_unfinished(), c.revision > 0, c.halted_at.is_(None), is_newest()
 
 
-def next_due(conn: Connection, pipeline: str, *, only_releases: bool = False) -> Replay | None:
+def next_due(conn: Connection, pipeline: str, *, without_kafka: bool = False) -> Replay | None:
     """Return the entry that a run could start now, or None if the queue is empty or has to wait."""
-    entry = first(conn, pipeline, only_releases=only_releases)
+    entry = first(conn, pipeline, without_kafka=without_kafka)
     if entry is None:
         return None
     active = conn.execute(select(transactions.c.txid).where(*_is_running(pipeline)).limit(2)).scalars().all()
@@ -204,20 +205,20 @@ def begin_next(
     line: Line,
     run: Run,
     *,
-    only_releases: bool = False,
+    without_kafka: bool = False,
     txids: Sequence[int] | None = None,
 ) -> tuple[tuple[Claim, Replay] | None, list[str]]:
     """Start the next queued revision for `run`. The caller holds the pipeline's lock.
 
-    A run with a request takes one of its `txids`, even while other transactions are being replayed. Use `only_releases`
-    if the topic is gone, because releases do not read Kafka. An entry that can no longer be replayed is given up, and
-    the history and the pipeline's status show why.
+    A run with a request takes one of its `txids`, even while other transactions are being replayed. Use `without_kafka`
+    if the topic is gone, to take only releases and kept records. An entry that can no longer be replayed is given up,
+    and the history and the pipeline's status show why.
 
     Returns the claim and its entry, or None if nothing is due, and a message for each entry that was given up.
     """
     messages: list[str] = []
     while (
-        entry := next_due(conn, spec.name, only_releases=only_releases)
+        entry := next_due(conn, spec.name, without_kafka=without_kafka)
         if txids is None
         else _first_of(conn, spec.name, txids)
     ):

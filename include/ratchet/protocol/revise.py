@@ -12,7 +12,7 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, counted
-from ratchet.protocol import claims, tombstones
+from ratchet.protocol import claims, offline, tombstones
 from ratchet.protocol.applied import newest_whole
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.plan import copy_cut, cut_letters
@@ -97,6 +97,7 @@ def _open(
     if newest.revision and newest.state in (State.OPEN, State.PREPARED):
         superseded = f"superseded by revision {number}"
         move(conn, newest, State.ABORTED, who=str(run), why=superseded, reason=superseded)
+    has_deadline = original.state == State.VOIDED and not offline.is_kept(conn, spec.name, txid)
     row = claims.open_transaction(
         conn,
         spec,
@@ -110,7 +111,7 @@ def _open(
         accept_loss=accept_loss,
         cutoff=None if late else original.cutoff,
         # Nothing of it is committed: as the original, it has to read its records in time.
-        term=tombstones.of(original) if original.state == State.VOIDED else None,
+        term=tombstones.of(original) if has_deadline else None,
     )
     said = {"from": None, "why": why, "code": spec.code_hash}
     if row.may_lose_values:

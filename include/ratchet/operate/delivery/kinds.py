@@ -16,6 +16,7 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.work import counted
 from ratchet.operate.delivery import direct_sinks
 from ratchet.operate.delivery.direct_sinks import transactions_named
+from ratchet.protocol import offline
 from ratchet.protocol.delivery.deliver import find_declaration
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.spec.pipeline import Pipeline
@@ -169,7 +170,8 @@ class Direct(DestinationKind):
         if find_declaration(spec, self.row)[1].is_log:
             return [warning]
         if not (obstacles := Eligibility(conn, spec, line).obstacles(txids)):
-            return [warning, "`ratchet replay` writes them again if Kafka still has their records"]
+            condition = " if Kafka still has their records" if offline.needs_kafka(conn, spec.name, txids) else ""
+            return [warning, f"`ratchet replay` writes them again{condition}"]
         reasons = " or ".join(dict.fromkeys(reason.value for reason in obstacles.values()))
         return [warning, f"{transactions_named(obstacles)} cannot be replayed, because {reasons}"]
 

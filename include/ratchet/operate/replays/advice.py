@@ -33,7 +33,9 @@ def after_additions(conn: Connection, spec: Pipeline, sinks: Sequence[str]) -> I
         result = None
     remedies: list[str] = []
     if result and (commands := stale_commands(spec.name, result)):
-        remedies.append(f"To backfill them, deploy the spec and run {commands}, if Kafka still has the records")
+        condition = "" if result.kafka_checked else ", if Kafka still has the records"
+        remedies.append(f"To backfill them, deploy the spec and run {commands}{condition}")
+        remedies += lookup_warning(spec)
     if result and (reasons := dict.fromkeys(span.why_not for span in result.spans if span.why_not)):
         remedies.append(f"{'Some' if remedies else 'They'} cannot be replayed, because {' or '.join(reasons)}")
     remedy = ". ".join(remedies) or f"Deploy the spec and see `ratchet status {spec.name}`"
@@ -41,6 +43,14 @@ def after_additions(conn: Connection, spec: Pipeline, sinks: Sequence[str]) -> I
         yield f"{spec.name}: {sink}: the new sink or columns have no data for earlier transactions. {remedy}"
     if line := read_line(conn, spec.name):
         yield from (f"{spec.name}: {problem}" for problem in pruned_gaps(conn, spec, line))
+
+
+def lookup_warning(spec: Pipeline) -> list[str]:
+    """Return the warning that precedes a replay if the transform has lookups."""
+    names = ", ".join(spec.lookups)
+    return (
+        [f"WARNING: a replay reads the current data of the lookups ({names}), which may have changed"] if names else []
+    )
 
 
 def pruned_gaps(conn: Connection, spec: Pipeline, line: Line) -> Iterator[str]:

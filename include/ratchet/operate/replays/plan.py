@@ -17,14 +17,14 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.replays import replay
-from ratchet.operate.replays.advice import pruned_gaps
+from ratchet.operate.replays.advice import lookup_warning, pruned_gaps
 from ratchet.operate.replays.diff import Difference
 from ratchet.operate.replays.replay import Asked
 from ratchet.operate.snapshot.staleness import stale_transactions
 from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries, time_ranges_of
-from ratchet.protocol import replays
+from ratchet.protocol import offline, replays
 from ratchet.protocol.applied import voted
-from ratchet.protocol.eligibility import Eligibility, Offsets, Reason
+from ratchet.protocol.eligibility import Eligibility, Offsets, Reason, retention_advice
 from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
@@ -85,8 +85,11 @@ def plan(conn: Connection, spec: Pipeline, selection: Selection, offsets: Offset
     ]
     if overridden := by_reason.get(Reason.OVERRIDDEN.value):
         notes.append(eligibility.refusals(overridden[:1], allow_repairs=False)[overridden[0]].message)
-    if txids and not eligibility.kafka_checked:
+    if Reason.DELETED.value in by_reason:
+        notes.append(f"Kafka has deleted records of the selection. {retention_advice(spec)}")
+    if not eligibility.kafka_checked and offline.needs_kafka(conn, spec.name, txids):
         notes.append(KAFKA_UNCHECKED)
+    notes += lookup_warning(spec) if txids else []
     return ReplayPlan(
         spec.name,
         timezone,

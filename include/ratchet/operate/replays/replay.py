@@ -21,7 +21,7 @@ from ratchet.ledger.work import counted
 from ratchet.operate.snapshot.given_up import DISMISS, is_dismissed, is_given_up
 from ratchet.operate.snapshot.staleness import running_now
 from ratchet.operate.snapshot.versions import batches, summaries
-from ratchet.protocol import fills, replays
+from ratchet.protocol import fills, offline, replays
 from ratchet.protocol.eligibility import Eligibility, Offsets
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
@@ -165,6 +165,9 @@ def queue_each(
         since = None if stale else conn.execute(select(func.clock_timestamp())).scalar_one()
         waiting = replays.waiting(conn, spec.name)
         line = read_line(conn, spec.name) if offsets else None
+        if line and selected and selected[-1] <= line.head:
+            gaps = (range(each.txids.first, each.txids.last + 1) for each in fills.pending(conn, spec, line))
+            line = line if any(offline.needs_kafka(conn, spec.name, each) for each in (selected, *gaps)) else None
         parts = fills.queue_batches(conn, spec, selected, STEP)
     # Kafka must not be contacted while the commit lock is held.
     retained = offsets(line) if offsets and line else None

@@ -15,6 +15,8 @@ from ratchet.ledger.schema import time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Run, clause, counted
+from ratchet.operate.replays.advice import lookup_warning
+from ratchet.operate.runs import unloaded
 from ratchet.operate.runs.changes import describe_release, describe_replays, describe_rows, describe_span
 from ratchet.operate.runs.progress import problems, up_to_date
 from ratchet.operate.snapshot import gaps
@@ -47,7 +49,8 @@ def finish(ledger: Ledger, spec: Pipeline, run: Run, request: Request, failure: 
     with ledger.snapshot() as conn:
         cause = request.failure or (failure and f"{clause(failure[0].upper() + failure[1:])}.")
         reasons = list(problems(conn, spec, replace(request, failure=cause)))
-        title = f"{_title(spec, request)}: {'failed' if reasons else 'complete'}."
+        success = "complete for the records already loaded" if unloaded.is_skipped(request) else "complete"
+        title = f"{_title(spec, request)}: {'failed' if reasons else success}."
         wrong = (f"WARNING: {each.describe()}." for each in gaps.of_spec(conn, spec) if each.wrong)
         lines = (title, *reasons, *wrong, *_results(conn, spec, request), *_clock(spec, request), *request.notes)
     claims.settle(ledger, spec, run, succeeded=not reasons, reason=reasons[0] if reasons else None)
@@ -60,6 +63,7 @@ def preview(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
     lines = [f"{_title(spec, request)} covers {covered}.", *_clock(spec, request)]
     if request.txids and (line := read_line(conn, spec.name)):
         lines.append(f"Rows before the replay: {describe_rows(conn, spec, request.txids)}.")
+        lines += [f"{warning}." for warning in lookup_warning(spec)]
         if refusals := Eligibility(conn, spec, line).refusals(request.txids):
             lines.append(f"Not replayable: {spans(refusals)} ({clause(refusals[min(refusals)].message)}).")
     return [*lines, *request.notes, *filter(None, [request.failure])]

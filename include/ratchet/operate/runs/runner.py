@@ -24,9 +24,9 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.logs import get_logger
-from ratchet.operate.runs import creation
+from ratchet.operate.runs import creation, unloaded
 from ratchet.operate.runs.progress import progress_of
-from ratchet.protocol import claims, replays
+from ratchet.protocol import claims, offline, replays
 from ratchet.protocol.begin import KafkaOffsets, begin
 from ratchet.protocol.begin_result import Begun, Skip, Skipped
 from ratchet.protocol.claims import IsActive
@@ -85,7 +85,14 @@ class Runner:
 
     def plan_period(self, period: Period, since: datetime | None, *, load: bool) -> Request:
         """Return the request for a period without storing it. With `load`, it includes unread records."""
-        ends = self._ends(period) if load else None
+        try:
+            ends = self._ends(period) if load else None
+        except offline.KAFKA_ERRORS as error:
+            with self.ledger.snapshot() as conn:
+                if not unloaded.is_optional(conn, self.spec, period):
+                    raise
+                request = creation.for_period(conn, self.spec, self.run, period, since, {})
+            return unloaded.skip(self.spec, request, error)
         with self.ledger.snapshot() as conn:
             return creation.for_period(conn, self.spec, self.run, period, since, ends)
 
@@ -192,6 +199,9 @@ class Runner:
         end = period.end if self.spec.plan == "interval" else None
         before = end_of_interval(self.ledger, self.spec, end, MOST_OFFSETS)
         offsets = self.kafka_offsets(before, KnownLogs(line.topics) if line else None)
+        with self.ledger.snapshot() as conn:
+            if line and unloaded.is_optional(conn, self.spec, period):
+                unloaded.check_loadable(conn, self.spec, line, offsets)
         return offsets.wanted or offsets.stable
 
     def _resume_batch(self) -> Request | None:
