@@ -75,6 +75,7 @@ nav:
       - operations/runbook.md
       - operations/replay.md
       - operations/gaps.md
+      - operations/erasure.md
       - operations/retention.md
       - operations/repair-delta.md
       - operations/upgrade.md
