@@ -15,8 +15,8 @@ from ratchet.ledger.period import Period
 from ratchet.ledger.schema import requests
 from ratchet.ledger.work import Run
 
-Kind = Literal["backfill", "dates", "clear", "queue"]
-"""An Airflow Backfill, the trigger form's dates, a cleared run, or a batch from the replay queue."""
+Kind = Literal["backfill", "dates", "clear", "queue", "load"]
+"""An Airflow Backfill, the trigger form's dates, a cleared run, a batch from the replay queue, or a cut backlog."""
 
 
 @dataclass(frozen=True)

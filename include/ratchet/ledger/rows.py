@@ -317,6 +317,7 @@ class SliceRow(_Row):
     latest: datetime | None = None
     drift: list[dict[str, Any]] | None = None
     kept: Mapping[str, Any] | None = None
+    event_times: Mapping[str, Any] | None = None
 
 
 @dataclass(frozen=True)

@@ -22,7 +22,7 @@ from sqlalchemy import (
     UniqueConstraint,
     func,
 )
-from sqlalchemy.dialects.postgresql import ARRAY, INT8MULTIRANGE, JSON, JSONB
+from sqlalchemy.dialects.postgresql import ARRAY, INT8MULTIRANGE, JSON, JSONB, TSTZMULTIRANGE
 
 SCHEMA = "ratchet"
 STAGE_SCHEMA = "ratchet_stage"
@@ -303,6 +303,7 @@ slices = Table(
     Column("latest", DateTime(timezone=True), comment="the latest Kafka timestamp of its records"),
     Column("drift", JSONB(none_as_null=True), comment="The undeclared fields in a sample of the records"),
     Column("kept", JSONB(none_as_null=True), comment="{writers, records, bytes, checksum} of the records it kept"),
+    Column("event_times", JSONB(none_as_null=True), comment="{column, definition, spans} of its records"),
     CheckConstraint("(voted_at is null) = (sinks is null)", name="a_vote_has_its_sinks"),
     comment="the cut of an epoch into jobs, and their votes",
 )
@@ -598,13 +599,26 @@ time_ranges = Table(
     comment="the range of each transaction's Kafka timestamps; no row if it is unknown",
 )
 
+event_ranges = Table(
+    "event_ranges",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("txid", BigInteger, primary_key=True, comment="0 stands for all pruned transactions"),
+    Column("time_column", Text, primary_key=True),
+    Column("definition", Text, primary_key=True, comment="a hash of the column's declaration"),
+    Column("times", TSTZMULTIRANGE, nullable=False),
+    Column("coverage", Text, nullable=False, comment="complete, partial, or lost if the records are gone"),
+    Column("revision", Integer, comment="the last load or replay that recorded these times"),
+    comment="the event times of each transaction's records",
+)
+
 requests = Table(
     "requests",
     metadata,
     Column("pipeline", Text, primary_key=True),
     Column("run_id", Text, primary_key=True),
     Column("clear_number", Integer, primary_key=True),
-    Column("kind", Text, nullable=False, comment="backfill, dates, clear or queue"),
+    Column("kind", Text, nullable=False, comment="backfill, dates, clear, queue or load"),
     Column("code_hash", Text, nullable=False),
     Column("since", DateTime(timezone=True), comment="results that began earlier do not satisfy the request"),
     Column("head", BigInteger, nullable=False, comment="the pipeline's head when the request was made"),

@@ -24,6 +24,7 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "transactions": ("SELECT", "INSERT", "UPDATE"),
     "runs": ("SELECT", "INSERT", "UPDATE"),
     "requests": ("SELECT", "INSERT", "UPDATE"),
+    "event_ranges": ("SELECT", "INSERT", "UPDATE"),
     "periods": ("SELECT", "UPDATE"),
     "slices": ("SELECT", "INSERT", "UPDATE"),
     "stages": ("SELECT", "INSERT", "DELETE"),

@@ -16,6 +16,7 @@ from ratchet.spec import code, hashing
 from ratchet.spec.committer import Committer
 from ratchet.spec.dag import DagArguments
 from ratchet.spec.declaration import Declaration
+from ratchet.spec.event_time import EventColumn, event_time_problems
 from ratchet.spec.parts import Arrivals, DeclaredGate, DeclaredSink
 from ratchet.spec.periods import Periods
 from ratchet.spec.reference import References
@@ -113,7 +114,8 @@ class Pipeline(Declaration, frozen=True):
     """How long the ledger [keeps each transaction's input](../operations/kept-records.md), so that replays do not need
     Kafka: a `timedelta`, or `"forever"`. By default no records are kept."""
     event_time: Annotated[str, Field(min_length=1)] | None = None
-    """The source column that the dates of a backfill or replay refer to. By default they mean Kafka's timestamps."""
+    """The source's timestamp or date column that the [dates of a backfill or replay](../guides/event-time.md) refer
+    to. By default they mean Kafka's timestamps."""
 
     @field_validator("keep_records", mode="before")
     @classmethod
@@ -206,6 +208,8 @@ class Pipeline(Declaration, frozen=True):
         if isinstance(self.transform, Sql):
             for misfit in self.transform.misfits(self.source, self.sinks, DEAD_LETTERS):
                 yield f"transform: {misfit}"
+        if self.event_time is not None:
+            yield from (f"event_time: {problem}" for problem in event_time_problems(self.event_time, self._sources))
         if self.close is not None and self.routes:
             yield "close: cannot be combined with routes. Read that topic in a separate pipeline with source="
         elif self.close is not None:
@@ -290,6 +294,20 @@ class Pipeline(Declaration, frozen=True):
         """A single-topic spec for each route, to decode and transform with. Without routes, this spec itself."""
         without = {"routes": list[Route](), "gates": list[DeclaredGate](), "committers": list[Committer]()}
         return [self.model_copy(update={**without, **dict(route)}) for route in self.routes] or [self]
+
+    @property
+    def _sources(self) -> list[Topic]:
+        return [each.source for each in self.routes or [self]]
+
+    @property
+    def event_column(self) -> EventColumn | None:
+        """The column that dates refer to, or None for Kafka's timestamps."""
+        return EventColumn.of(self.event_time, self._sources, self.timezone) if self.event_time else None
+
+    @property
+    def time_label(self) -> str:
+        """Names the times that dates refer to, for messages."""
+        return f"{self.event_time} values" if self.event_time else "Kafka timestamps"
 
     def source_of(self, sink: str) -> Topic:
         """The source that feeds a sink."""

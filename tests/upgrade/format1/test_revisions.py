@@ -48,6 +48,7 @@ FROZEN = {
     "0016_roles.py": "552544c9c4296afc655758d75f36534218bebddb9962ba370c48dfcbe27d16f8",
     "0017_kept_records.py": "5006586bfa483a34adb9ab5dcc5ea7e99a8813b18729e0b36dcf6a829c352c85",
     "0018_kept_schemas.py": "375ea7988141bb13fcab01179e981ea918cd79ad98b5a80d392784e0ac585812",
+    "0019_event_ranges.py": "ac62997e8a042383864b289ef4376fc43a63a0af30c2bb50401fe8984cd53aba",
 }
 EXTRA_REVISION = f"""
 from alembic import op

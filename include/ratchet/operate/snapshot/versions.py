@@ -9,21 +9,24 @@ from zoneinfo import ZoneInfo
 
 from sqlalchemy import Connection, func, select
 
+from ratchet.ledger.event_ranges import Coverage
 from ratchet.ledger.requests import is_selected
-from ratchet.ledger.schema import time_ranges, transactions
+from ratchet.ledger.schema import event_ranges, time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_repair_row, read_line
 from ratchet.ledger.work import counted
 from ratchet.protocol import sink_gaps
+from ratchet.spec.event_time import EventColumn
 from ratchet.spec.pipeline import Pipeline
 
 
 @dataclass(frozen=True)
 class TimeRange:
-    """The earliest and latest Kafka timestamps. Both are None if there are no records."""
+    """The earliest and latest values of `column`, or else Kafka timestamps. Both are None if there are no records."""
 
     earliest: datetime | None
     latest: datetime | None
+    column: str | None = None
 
 
 @dataclass(frozen=True)
@@ -57,7 +60,7 @@ def summaries(
     if only_stale and not incomplete and not conn.scalar(select(func.count()).where(*committed, is_outdated)):
         return {}
     query = select(c.txid, c.code_hash, c.records, c.releases, is_outdated).where(*committed, ~is_repair_row())
-    times, result = time_ranges_of(conn, spec.name, txids), dict[int, Summary]()
+    times, result = time_ranges_of(conn, spec.name, txids, spec.event_column), dict[int, Summary]()
     for txid, code, records, releases, stale in conn.execute(query.order_by(c.txid, c.revision)).all():
         if releases is None:
             missing = tuple([name for name, gap in incomplete.items() if txid in gap])
@@ -67,7 +70,17 @@ def summaries(
     return {txid: each for txid, each in result.items() if each.stale} if only_stale else result
 
 
-def time_ranges_of(conn: Connection, pipeline: str, txids: Sequence[int]) -> dict[int, TimeRange]:
+def time_ranges_of(
+    conn: Connection, pipeline: str, txids: Sequence[int], column: EventColumn | None = None
+) -> dict[int, TimeRange]:
+    """Return the known ranges of an event-time column, or else of the Kafka timestamps."""
+    if column:
+        e = event_ranges.c
+        query = select(e.txid, func.lower(e.times), func.upper(e.times)).where(is_selected(e.txid, txids))
+        query = query.where(e.pipeline == pipeline, e.time_column == column.name, e.coverage == Coverage.COMPLETE)
+        # The current definition comes last, and replaces the others.
+        rows = conn.execute(query.order_by(e.definition == column.definition, e.revision.nulls_first()))
+        return {txid: TimeRange(earliest, latest, column.name) for txid, earliest, latest in rows}
     c = time_ranges.c
     query = select(c.txid, c.earliest, c.latest).where(c.pipeline == pipeline, is_selected(c.txid, txids))
     return {txid: TimeRange(earliest, latest) for txid, earliest, latest in conn.execute(query)}
@@ -89,7 +102,8 @@ def describe_times(times: TimeRange | None, timezone: str) -> str:
         earliest, latest = (each.astimezone(ZoneInfo(timezone)) for each in (times.earliest, times.latest))
     except OverflowError:
         return describe_times(times, "UTC")
-    return f"{earliest:%Y-%m-%d %H:%M:%S} to {latest:%Y-%m-%d %H:%M:%S} ({timezone})"
+    column = f" by {times.column}" if times.column else ""
+    return f"{earliest:%Y-%m-%d %H:%M:%S} to {latest:%Y-%m-%d %H:%M:%S} ({timezone}){column}"
 
 
 def describe_summary(summary: Summary, timezone: str) -> str:

@@ -1,0 +1,124 @@
+"""Records the event times of commits, and finds transactions by them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import ColumnElement, Connection, Exists, delete, exists, func, select, update
+
+from ratchet.ledger.event_ranges import Coverage, EventRange, overlaps, spans_of, widen
+from ratchet.ledger.period import Period
+from ratchet.ledger.rows import Transaction
+from ratchet.ledger.schema import event_ranges, slices, transactions
+from ratchet.ledger.states import State
+from ratchet.ledger.transactions import is_repair_row
+from ratchet.spec.event_time import EventColumn
+from ratchet.values.time_spans import Spans, merged
+
+_E, _T = event_ranges.c, transactions.c
+
+
+def vote_of(column: EventColumn | None, spans: Spans) -> dict[str, Any] | None:
+    """Return the stored form of a slice's event times. It names the column, which is outside the code hash."""
+    return column and {"column": column.name, "definition": column.definition, "spans": spans}
+
+
+def voted_spans(column: EventColumn, vote: Mapping[str, Any] | None) -> Spans | None:
+    """Return a slice's event times, or None if its job did not measure this column."""
+    is_same = vote and (vote["column"], vote["definition"]) == (column.name, column.definition)
+    return merged(vote["spans"]) if vote and is_same else None
+
+
+def record_commit(conn: Connection, column: EventColumn | None, row: Transaction) -> bool:
+    """Store the event times of a commit, and return whether all its slices have reported them."""
+    s, votes = slices.c, list[Spans | None]()
+    if column:
+        epoch = s.pipeline == row.pipeline, s.txid == row.txid, s.epoch == row.epoch
+        votes = [voted_spans(column, each) for each in conn.scalars(select(s.event_times).where(*epoch, s.records > 0))]
+    is_measured = column is not None and None not in votes
+    if row.releases is not None:
+        # The released records may have had no usable value when the other rows were stored.
+        others = update(event_ranges).where(_E.pipeline == row.pipeline, _E.txid == row.txid)
+        others = others.where(~is_of(column)) if column and is_measured else others
+        conn.execute(others.values(coverage=Coverage.PARTIAL))
+    if column:
+        spans = merged(span for vote in votes for span in vote or ())
+        is_whole = is_measured and row.releases is None
+        coverage, revision = (Coverage.COMPLETE, row.revision) if is_whole else (Coverage.PARTIAL, None)
+        widen(conn, row.pipeline, column.name, column.definition, [EventRange(row.txid, spans, coverage, revision)])
+    return is_measured
+
+
+def is_of(column: EventColumn) -> ColumnElement[bool]:
+    return (_E.time_column == column.name) & (_E.definition == column.definition)
+
+
+def has_row(*conditions: ColumnElement[bool]) -> Exists:
+    """Return whether the enclosing query's transaction has such a row."""
+    return exists().where(_E.pipeline == _T.pipeline, _E.txid == _T.txid, *conditions)
+
+
+def is_lost(column: EventColumn) -> Exists:
+    return has_row(is_of(column), _E.coverage == Coverage.LOST)
+
+
+def is_known(column: EventColumn) -> ColumnElement[bool]:
+    """Return whether a transaction's range is known. An earlier definition's counts once the records are gone."""
+    is_complete = _E.coverage == Coverage.COMPLETE
+    return has_row(is_of(column), is_complete) | (is_lost(column) & has_row(_E.time_column == column.name, is_complete))
+
+
+def replayed_by_other_column(
+    conn: Connection, pipeline: str, column: EventColumn | None, period: Period, after: int
+) -> set[int]:
+    """Find the transactions whose current result may come from a backfill of this period by another column."""
+    is_replaced = exists().where(*_results(pipeline), _T.txid == _E.txid, _T.revision > _E.revision)
+    query = select(_E.txid).where(_E.pipeline == pipeline, _E.txid > after, _E.revision > 0, overlaps(period))
+    return set(conn.scalars(query.where(_E.time_column != (column.name if column else ""), ~is_replaced)))
+
+
+def were_recorded(conn: Connection, column: EventColumn, row: Transaction, last: int) -> bool:
+    """Return whether the results that preceded this commit, from its txid to `last`, recorded their event times.
+
+    A scan does not count, because the declaration that produced a result may have given other values.
+    """
+    is_other = (_T.txid != row.txid) | (_T.revision != row.revision)
+    recorded = has_row(_E.time_column == column.name, _E.coverage == Coverage.COMPLETE, _E.revision >= _T.revision)
+    return not conn.scalar(
+        select(exists().where(*_results(row.pipeline), _T.txid.between(row.txid, last), is_other, ~recorded))
+    )
+
+
+def bounds(conn: Connection, column: EventColumn, row: Transaction, last: int) -> tuple[datetime, datetime] | None:
+    """Return the earliest and latest event time from the row's txid to `last`, or None if there are no records."""
+    query = select(func.min(func.lower(_E.times)), func.max(func.upper(_E.times)))
+    query = query.where(_E.pipeline == row.pipeline, _E.txid.between(row.txid, last), _E.time_column == column.name)
+    earliest, latest = conn.execute(query).one()
+    return (earliest, latest) if earliest else None
+
+
+def prune(conn: Connection, pipeline: str, until: int) -> None:
+    """Merge the rows up to a txid into one row per column with txid 0, before their transactions are deleted.
+
+    That row is complete if every transaction that was ever pruned had a complete row.
+    """
+    pruned = select(_T.txid).where(_T.pipeline == pipeline, _T.txid.between(1, until), _T.revision == 0)
+    needed = set(conn.scalars(pruned.where(_T.state == State.COMMITTED)))
+    if conn.scalar(pruned.where(_T.txid == 1)) is None:
+        needed.add(0)
+    spans, complete = defaultdict[str, list[tuple[int, int]]](list), defaultdict[str, set[int]](set)
+    for row in conn.execute(delete(event_ranges).where(_E.pipeline == pipeline, _E.txid <= until).returning(*_E)):
+        spans[row.time_column] += spans_of(row.times)
+        if row.coverage == Coverage.COMPLETE:
+            complete[row.time_column].add(row.txid)
+    for name, times in spans.items():
+        coverage = Coverage.COMPLETE if needed <= complete[name] else Coverage.LOST
+        widen(conn, pipeline, name, "", [EventRange(0, merged(times), coverage)])
+
+
+def _results(pipeline: str) -> list[ColumnElement[bool]]:
+    """Select the committed loads and replays."""
+    return [_T.pipeline == pipeline, _T.state == State.COMMITTED, _T.releases.is_(None), ~is_repair_row()]
