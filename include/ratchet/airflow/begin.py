@@ -95,8 +95,11 @@ class BeginOperator(PipelineOperator):
                 name = (
                     begun.period.describe(spec.timezone) if begun.period else counted(len(begun.txids), "transaction")
                 )
+                name = "the backlog" if begun.kind == "load" else name
                 log.info(f"The process task will work through {name} and commit each transaction.")
-                return [{"slice": None, "name": name, "of": "backfill" if begun.kind == "backfill" else "replay"}]
+                return [
+                    {"slice": None, "name": name, "of": begun.kind if begun.kind in ("backfill", "load") else "replay"}
+                ]
             claim = begun.claim
             of = f"{claim.txid}, revision {claim.revision}" if claim.revision else f"{claim.txid}"
             items: list[dict[str, Any]] = [{"slice": part.number, "name": part.name, "of": of} for part in begun.slices]
@@ -111,7 +114,9 @@ def runner_of(context: Any, ledger: Ledger, spec: Pipeline, brokers: Kafka, kafk
 
     offsets, sizes = partial(brokers.offsets, spec.source), partial(record_size, spec.source, kafka)
     max_records = context["params"].get("max_records")
-    return Runner(ledger, spec, run_of(context), offsets, activity(context["ti"]), max_records, sizes)
+    return Runner(
+        ledger, spec, run_of(context), offsets, activity(context["ti"]), max_records, sizes, brokers.offsets_at
+    )
 
 
 def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None:

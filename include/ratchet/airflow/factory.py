@@ -100,9 +100,9 @@ def _params(spec: Pipeline) -> dict[str, Param]:
             type=["null", "string"],
             title="Replay from (single runs only)",
             description=(
-                "Replays the transactions with Kafka timestamps from this date or time, such as 2026-03-02 or 2 March "
-                f"2026 14:30, instead of loading new records. The time zone is {spec.timezone} unless you give an "
-                "offset."
+                f"Replays the transactions with {spec.time_label} from this date or time, such as 2026-03-02 or 2 "
+                f"March 2026 14:30, instead of loading new records. The time zone is {spec.timezone} unless you give "
+                "an offset."
             ),
         ),
         "replay_to": Param(

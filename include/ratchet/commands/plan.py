@@ -30,5 +30,5 @@ def plan(
     spec, until = load_pipeline(name), moment_given(interval_end, "--interval-end")
     with ledger_of_environment(lock_seconds=5) as ledger, Kafka(kafka := kafka_properties()) as brokers:
         offsets = partial(brokers.offsets, spec.source)
-        result = upcoming(ledger, spec, offsets, until, partial(record_size, spec.source, kafka))
+        result = upcoming(ledger, spec, offsets, until, partial(record_size, spec.source, kafka), brokers.offsets_at)
     print_done(result, [*lines_of(result)], as_json)

@@ -31,7 +31,7 @@ def show(
 
     spec = load_pipeline(name)
     with ledger_of_environment() as ledger, ledger.snapshot() as conn:
-        details = read(conn, spec.name, txid)
+        details = read(conn, spec.name, txid, spec.event_column)
         # A spec whose transform is missing has no code version to compare.
         with suppress(SpecError):
             if summary := summaries(conn, spec, [txid]).get(txid):
@@ -39,10 +39,12 @@ def show(
     if as_json:
         print_json(asdict(details))
     else:
-        print_parts(_format_transaction(details, spec.timezone))
+        print_parts(_format_transaction(details, spec.timezone, spec.event_time))
 
 
-def _format_transaction(details: TransactionDetails, timezone: str) -> Iterator[str | Table]:
+def _format_transaction(
+    details: TransactionDetails, timezone: str, event_time: str | None = None
+) -> Iterator[str | Table]:
     from ratchet.operate.snapshot.versions import describe_times
     from ratchet.operate.snapshot.words import describe_revision
 
@@ -70,7 +72,7 @@ def _format_transaction(details: TransactionDetails, timezone: str) -> Iterator[
             rows = ", ".join(f"{count:,} in {sink}" for sink, count in row.rows.items())
             read = counted(row.records or 0, "record")
             yield f"  {read} {'read' if row.releases is None else 'released'}; rows: {rows}"
-    yield f"Kafka timestamps: {describe_times(details.time_range, timezone)}"
+    yield f"{'Event times' if event_time else 'Kafka timestamps'}: {describe_times(details.time_range, timezone)}"
     if details.code:
         comparison = {True: "stale", False: "current", None: "not compared with the spec"}[details.stale]
         missing = f"; missing from {', '.join(details.missing_sinks)}" if details.missing_sinks else ""

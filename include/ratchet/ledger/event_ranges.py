@@ -66,5 +66,5 @@ def spans_of(times: Iterable[Range[datetime]]) -> Spans:
     return merged((to_micros(each.lower), to_micros(each.upper)) for each in times if each.lower and each.upper)
 
 
-def overlaps(period: Period) -> ColumnElement[bool]:
+def overlaps_period(period: Period) -> ColumnElement[bool]:
     return event_ranges.c.times.bool_op("&&")(func.tstzrange(period.start, period.end))

@@ -1,4 +1,4 @@
-"""A range of Kafka timestamps."""
+"""A range of Kafka timestamps or event times."""
 
 from __future__ import annotations
 

@@ -82,8 +82,16 @@ def reopen(conn: Connection, pipeline: str) -> PeriodState:
     return change(conn, pipeline, closed_until=None, **NOT_CLOSING)
 
 
-def restate(conn: Connection, pipeline: str, kind: str, start: datetime | None = None, txid: int | None = None) -> None:
-    """Record that the closed periods from `start` on, if there are any, may change in this database transaction."""
+def restate(
+    conn: Connection,
+    pipeline: str,
+    kind: str,
+    start: datetime | None = None,
+    txid: int | None = None,
+    end: datetime | None = None,
+) -> None:
+    """Record that any closed periods from `start` to `end` may change in this database transaction."""
     state = read(conn, pipeline, lock=True)
-    if state and state.closed_until and (start is None or start < state.closed_until):
-        record(conn, pipeline, kind, start, state.closed_until, txid)
+    until = min(state.closed_until, end or state.closed_until) if state and state.closed_until else None
+    if until and (start is None or start < until):
+        record(conn, pipeline, kind, start, until, txid)

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 
 from ratchet.errors import BrokerUnreachable, LedgerUnreachable, Locked, NotMigrated, RatchetError, SpecError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.migrations import HEAD
-from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import OffsetRange, Run, counted, name_of
 from ratchet.operate.migrate import differences, has_ledger, unseen
 from ratchet.protocol import due
+from ratchet.protocol.backlog import CUT_NOTE, OffsetsAt, planning_position
 from ratchet.protocol.begin import KafkaOffsets, begin
 from ratchet.protocol.begin_result import Begun, Skipped
-from ratchet.protocol.offsets import topics
-from ratchet.protocol.offsets.start import StartingOffsets, of_first, resolve_start
-from ratchet.protocol.plan import Course, Slice, course_of, starts
+from ratchet.protocol.plan import Course, Slice, starts
 from ratchet.protocol.sizing import RecordSize
 from ratchet.source.interval import IntervalEnd
 from ratchet.source.offsets import KnownLogs, TopicOffsets
@@ -83,6 +81,7 @@ def upcoming(
     kafka_offsets: KafkaOffsets,
     interval_end: datetime | None = None,
     record_size: RecordSize | None = None,
+    offsets_at: OffsetsAt | None = None,
 ) -> Upcoming:
     """Preview the next run by calling `begin` and rolling it back.
 
@@ -106,7 +105,14 @@ def upcoming(
     def preview(*, drains: bool) -> Begun | Skipped | RatchetError:
         arguments = (ledger, spec, _RUN, offsets, is_active)
         try:
-            return begin(*arguments, interval_end=interval_end, drains=drains, dry_run=True, record_size=record_size)
+            return begin(
+                *arguments,
+                interval_end=interval_end,
+                drains=drains,
+                dry_run=True,
+                record_size=record_size,
+                offsets_at=offsets_at,
+            )
         except (BrokerUnreachable, LedgerUnreachable, Locked):
             raise
         except RatchetError as error:
@@ -119,7 +125,10 @@ def upcoming(
         not_due = follow_up.message if isinstance(follow_up, Skipped) else None
     begun = result if isinstance(result, Begun) else None
     may_begin = not isinstance(result, SpecError)
-    course, begins = _planning_position(ledger, spec, answers[-1]) if answers and may_begin else (None, None)
+    course = begins = None
+    if answers and may_begin:
+        with ledger.snapshot() as conn:
+            course, begins = planning_position(conn, spec, answers[-1])
     return Upcoming(
         spec.name,
         begun.how if begun else "skipped" if isinstance(result, Skipped) else "refused",
@@ -160,7 +169,9 @@ def lines_of(result: Upcoming) -> Iterator[str]:
             if offsets
         )
         yield f"  {counted(left, 'more offset is', 'more offsets are')} waiting: {by_partition}"
-    if result.not_due:
+    if cut := next((note for note in result.why.split("; ") if note.startswith(CUT_NOTE)), None):
+        yield f"  {cut}, and the same run continues with the later records"
+    elif result.not_due:
         yield "  they wait for the next scheduled or manual run"
     for run in result.silent:
         yield (
@@ -196,19 +207,6 @@ def _tables(ledger: Ledger, spec: Pipeline) -> Tables:
         except NotMigrated as error:
             return Tables((), str(error), hidden)
     return Tables((*ledger_changes, *(each.describe(dry_run=True) for each in changes if each.is_change)), None, hidden)
-
-
-def _planning_position(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets) -> tuple[Course, StartingOffsets | None]:
-    """Return where planning continues, and the starting offsets if the pipeline has no transactions yet."""
-    with ledger.snapshot() as conn:
-        line = read_line(conn, spec.name)
-        if line is not None:
-            course = course_of(conn, topics.as_joined(line, offsets))
-            course = course.next if course.is_at_end else course
-            new = topics.starts(spec, line.topics, offsets)
-            return replace(course, previous=new | course.previous), of_first(conn, line)
-    begins = resolve_start(spec, offsets)
-    return Course(begins.starts), begins
 
 
 def _unplanned_offsets(course: Course, offsets: TopicOffsets, begun: Begun | None) -> dict[int, int] | dict[str, int]:

@@ -111,7 +111,7 @@ def one_pipeline(
     spec = pipelines.spec(dag_id)
     page = timeline(pipelines.ledger(spec), dag_id, before, most)
     with pipelines.ledger(spec).snapshot() as conn:
-        times = time_ranges_of(conn, dag_id, [bar.txid for bar in page.bars]) if page.bars else {}
+        times = time_ranges_of(conn, dag_id, [bar.txid for bar in page.bars], spec.event_column) if page.bars else {}
         advised = advised_status(conn, spec, page.status, ask_kafka=True)
     status = _status_document(spec, advised, bool(editable(user, {dag_id})))
     result = document(page)
@@ -153,7 +153,7 @@ def one_transaction(request: Request, dag_id: str, txid: int, user: User) -> JSO
     pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     try:
-        result = transaction(pipelines.ledger(spec), dag_id, txid)
+        result = transaction(pipelines.ledger(spec), dag_id, txid, spec.event_column)
     except Fenced as error:
         return error_response(404, error.code, type(error).__name__, str(error))
     # Without the transform's source, `stale` stays null.

@@ -62,7 +62,7 @@ def request_view(conn: Connection, spec: Pipeline, run_id: str, min_clear_number
     if row is None or row["clear_number"] < min_clear_number:
         return None
     request = Request(**row)
-    items = sorted(_items(conn, request), key=lambda item: (item.stage == "committed", item.txid))
+    items = sorted(_items(conn, spec, request), key=lambda item: (item.stage == "committed", item.txid))
     return RequestView(
         request.kind,
         request.period.describe(spec.timezone) if request.period else None,
@@ -78,7 +78,7 @@ def request_view(conn: Connection, spec: Pipeline, run_id: str, min_clear_number
     )
 
 
-def _items(conn: Connection, request: Request) -> list[Item]:
+def _items(conn: Connection, spec: Pipeline, request: Request) -> list[Item]:
     name, c = request.pipeline, schema.transactions.c
     loads = _loads(conn, request)
     txids = sorted({*request.txids, *loads})
@@ -95,7 +95,7 @@ def _items(conn: Connection, request: Request) -> list[Item]:
             attempts[row.txid] = row
         elif row.txid in attempts and not attempts[row.txid].halted_at:
             del attempts[row.txid]  # A revision with other code has superseded it.
-    line, times = read_line(conn, name), time_ranges_of(conn, name, txids)
+    line, times = read_line(conn, name), time_ranges_of(conn, name, txids, spec.event_column)
     queued = set(replays.queued(conn, name, txids))
     refused = {each.txid: each.given_up for each in replays.given_up(conn, [name]) if each.releases is None}
 

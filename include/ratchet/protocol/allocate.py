@@ -14,7 +14,7 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import next_txid
 from ratchet.ledger.work import Run, counted, utc
-from ratchet.protocol import claims, due, halts, tombstones
+from ratchet.protocol import backlog, claims, due, halts, tombstones
 from ratchet.protocol.begin_result import Begun, Skip, Skipped, build_result
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.halt_report import why_halted
@@ -71,6 +71,7 @@ class OffsetsResponse:
     """False if the topics were not checked against the ledger."""
     capacity: Capacity | None = None
     """The measurements of a large backlog, if sizes are derived from them."""
+    day_cut: backlog.Cut | None = None
 
 
 def allocate_next(
@@ -152,9 +153,10 @@ def _allocate(
     """Store the next txid and its plan in one database transaction. The caller holds the pipeline's lock."""
     offsets = kafka.offsets
     current = generations.known(conn, line)
-    if not current.has_logs_of(kafka.known) or (offsets.wanted is not None and current != kafka.known):
+    is_searched = offsets.wanted is not None or kafka.day_cut is not None
+    if not current.has_logs_of(kafka.known) or (is_searched and current != kafka.known):
         # The offsets are stale: another run has found new leader epochs, or an operator has accepted another log.
-        # Or another run has planned, and the search for the interval's end started from outdated offsets.
+        # Or another run has planned, and the search for the end of the interval or day started from outdated offsets.
         return ask(conn, line)
     if generations.waiting(conn, line) is not None:
         # New topics join the pending source generation once it begins.
@@ -194,6 +196,9 @@ def _allocate(
                 "next such run"
             )
         return Skipped(Skip.NO_RECORDS, f"{spec.name}: {why}")
+    uncut = planned
+    if kafka.day_cut:
+        planned = plan(course.previous, offsets, cap, kafka.day_cut.limit(course.limit(offsets, wanted))) or uncut
     window = (
         tombstones.read_window(observations, {r.partition: r.from_offset for r in planned}) if observations else None
     )
@@ -205,6 +210,10 @@ def _allocate(
     joined = topics.joined(conn, line, row.txid)
     notes = [str(each) for each in (start, start_offsets.report_rule_change(conn, spec, line)) if each]
     notes += [topics.describe_join(each) for each in joined]
+    if kafka.day_cut and sum(map(len, planned)) < sum(map(len, uncut)):
+        notes.append(kafka.day_cut.describe(spec.timezone))
+        if not wants.for_request:
+            backlog.request_rest(conn, row, uncut, wants.interval_end)
     summary = {"from": None, "ranges": [str(r) for r in planned], "why": "; ".join(("allocated", *notes))}
     detail = {**summary, "begins": start.stored} if start else summary
     detail |= {"joins": [each.stored for each in joined]} if joined else {}

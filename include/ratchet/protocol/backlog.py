@@ -15,12 +15,13 @@ from zoneinfo import ZoneInfo
 
 from sqlalchemy import Connection, func, select
 
-from ratchet.ledger import requests
+from ratchet.ledger import requests, schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import OffsetRange
+from ratchet.protocol.claims import IsActive
 from ratchet.protocol.offsets import topics
 from ratchet.protocol.offsets.start import StartingOffsets, of_first, resolve_start
 from ratchet.protocol.plan import MOST_OFFSETS, Course, course_of, plan
@@ -31,6 +32,7 @@ from ratchet.values.time_spans import midnight
 OffsetsAt = Callable[[TopicOffsets, list[int], datetime], Mapping[int, int]]
 """Returns each listed partition's first offset at or after a time, or its last stable offset if there is none."""
 
+CUT_NOTE = "the backlog is cut at"
 DAILY_DAYS = 31
 MIN_AGE = timedelta(hours=26)
 """Younger records are not a backlog. A daily run stays whole even if it starts late after a 25-hour day."""
@@ -44,8 +46,13 @@ class Cut:
     day: date
     offsets: dict[int, int]
 
+    def limit(self, other: Mapping[int, int] | None) -> dict[int, int]:
+        """Return the lower of two limits for each partition."""
+        other = other or {}
+        return {**other, **{p: min(offset, other.get(p, offset)) for p, offset in self.offsets.items()}}
+
     def describe(self, timezone: str) -> str:
-        return f"the backlog is cut at {self.day} 00:00 ({timezone})"
+        return f"{CUT_NOTE} {self.day} 00:00 ({timezone})"
 
 
 def is_cut(spec: Pipeline) -> bool:
@@ -108,6 +115,19 @@ def request_rest(
     )
     ends = {str(r.partition): r.until_offset for r in uncut}
     requests.store(conn, replace(request, unplanned=ends, period_end=interval_end))
+
+
+def reserved(ledger: Ledger, spec: Pipeline, is_active: IsActive) -> int:
+    """Count the unplanned offsets that an active run is going to load itself."""
+    if not is_cut(spec):
+        return 0
+    c = schema.requests.c
+    query = select(c.run_id, c.unplanned).where(c.pipeline == spec.name, c.kind == "load", c.ended_at.is_(None))
+    with ledger.snapshot() as conn:
+        loads = conn.execute(query.where(c.unplanned.is_not(None))).all()
+        previous = course_of(conn, line).previous if loads and (line := read_line(conn, spec.name)) else {}
+    counts = {run: sum(max(0, end - previous.get(int(p), end)) for p, end in ends.items()) for run, ends in loads}
+    return max((count for run, count in counts.items() if count and is_active(spec.name, run)), default=0)
 
 
 def planning_position(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> tuple[Course, StartingOffsets | None]:

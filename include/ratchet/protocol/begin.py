@@ -26,7 +26,7 @@ from ratchet.ledger.rows import Binding, Line, Replay, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, move, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, clause, counted, utc
-from ratchet.protocol import claims, cutoffs, decoders, due, halts, offline, replays, sizing, tombstones
+from ratchet.protocol import backlog, claims, cutoffs, decoders, due, halts, offline, replays, sizing, tombstones
 from ratchet.protocol.allocate import (
     OffsetsRequest,
     OffsetsResponse,
@@ -74,6 +74,7 @@ def begin(
     drains: bool = False,
     dry_run: bool = False,
     record_size: sizing.RecordSize | None = None,
+    offsets_at: backlog.OffsetsAt | None = None,
     replay_first: bool = False,
     for_request: bool = False,
 ) -> Begun | Skipped:
@@ -84,6 +85,7 @@ def begin(
     another one, or by the maintenance: it takes what is due, and any other makes all due that there is.
 
     With `record_size`, a spec that sets no sizes gets them from its backlog; see `sizing`.
+    With `offsets_at`, a backlog may be cut by day, and the run then gets a request for the rest; see `backlog`.
     `replay_first` puts a queued replay before new records. With `for_request`, each call returns the next piece of work
     that the run's stored request needs.
 
@@ -129,6 +131,9 @@ def begin(
                 kafka = _heard(ledger, spec, kafka_offsets, wants, found, dry_run=dry_run)
                 if record_size and found.is_for_plan:
                     kafka = replace(kafka, capacity=sizing.measure(ledger, spec, kafka.offsets, record_size))
+                if offsets_at and found.is_for_plan and max_records is None and backlog.is_cut(spec):
+                    day_cut = backlog.next_cut(ledger, spec, kafka.offsets, offsets_at, any_age=for_request)
+                    kafka = replace(kafka, day_cut=day_cut)
                 continue
             except offline.KAFKA_ERRORS as error:
                 # The ledger has kept records, and those of a release.

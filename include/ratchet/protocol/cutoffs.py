@@ -7,8 +7,11 @@ from sqlalchemy import Connection, exists, select, update
 from ratchet.errors import NotMigrated
 from ratchet.ledger import periods
 from ratchet.ledger.cutoff import Cutoff
+from ratchet.ledger.period import Period
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import transactions
+from ratchet.ledger.states import State
+from ratchet.protocol import event_times, sink_gaps
 from ratchet.spec.periods import PERIODS_DAG
 from ratchet.spec.pipeline import Pipeline
 
@@ -42,7 +45,8 @@ def check(spec: Pipeline, line: Line) -> None:
 
 
 def record_commit(conn: Connection, spec: Pipeline, line: Line, row: Transaction, original: Transaction) -> None:
-    """Record a commit's effect on closed periods. The caller has locked the pipeline and both rows."""
+    """Record a commit's event times and its effect on closed periods. The caller has locked the pipeline and rows."""
+    affected = _record_event_times(conn, spec, line, row, original)
     c, cutoff = transactions.c, applicable(spec, row.cutoff)
     if original.cutoff and not cutoff:
         # Its late records are loaded now, and a replay must not reject them again.
@@ -55,4 +59,27 @@ def record_commit(conn: Connection, spec: Pipeline, line: Line, row: Transaction
         unbounded = exists().where(c.pipeline == row.pipeline, c.txid > row.txid, c.revision == 0, c.cutoff.is_(None))
         cutoff = None if conn.scalar(select(unbounded)) else cutoff
     kind = "replay" if row.releases is None else "release"
-    periods.restate(conn, row.pipeline, kind, cutoff.time if cutoff else None, row.txid)
+    starts = filter(None, (cutoff and cutoff.time, affected and affected.start))
+    periods.restate(conn, row.pipeline, kind, max(starts, default=None), row.txid, affected and affected.end)
+
+
+def _record_event_times(
+    conn: Connection, spec: Pipeline, line: Line, row: Transaction, original: Transaction
+) -> Period | None:
+    """Store a commit's event times, and return the whole periods that a revision can change, if those are known."""
+    column, close = spec.event_column, spec.close
+    if not (row.revision and line.cutoff and column and close and close.column == column.name == line.cutoff.column):
+        event_times.record_commit(conn, column, row)
+        return None
+    # A later duplicate, with any event time, may gain or lose its key.
+    last = line.head if any(sink.deduplicates_by for sink in spec.sinks) else row.txid
+    were_recorded = event_times.were_recorded(conn, column, row, last)
+    if not (event_times.record_commit(conn, column, row) and were_recorded):
+        return None
+    # Every period that was announced as incomplete has to hear that its gap is filled.
+    if original.state == State.VOIDED or any(
+        row.txid in gap for gap in sink_gaps.missing_txids(conn, spec, line).values()
+    ):
+        return None
+    times = event_times.bounds(conn, column, row, last)
+    return times and Period(close.start_of(times[0]), close.start_of(times[1]) + close.every)

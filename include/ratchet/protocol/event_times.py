@@ -3,20 +3,32 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Exists, delete, exists, func, select, update
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    Exists,
+    case,
+    delete,
+    exists,
+    func,
+    literal,
+    literal_column,
+    select,
+    update,
+)
+from sqlalchemy.dialects.postgresql import JSONB
 
-from ratchet.ledger.event_ranges import Coverage, EventRange, overlaps, spans_of, widen
+from ratchet.ledger.event_ranges import Coverage, EventRange, overlaps_period, spans_of, widen
 from ratchet.ledger.period import Period
-from ratchet.ledger.rows import Transaction
+from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import event_ranges, slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_repair_row
 from ratchet.spec.event_time import EventColumn
-from ratchet.values.time_spans import Spans, merged
+from ratchet.values.time_spans import Spans, merged, to_micros
 
 _E, _T = event_ranges.c, transactions.c
 
@@ -26,10 +38,16 @@ def vote_of(column: EventColumn | None, spans: Spans) -> dict[str, Any] | None:
     return column and {"column": column.name, "definition": column.definition, "spans": spans}
 
 
-def voted_spans(column: EventColumn, vote: Mapping[str, Any] | None) -> Spans | None:
-    """Return a slice's event times, or None if its job did not measure this column."""
-    is_same = vote and (vote["column"], vote["definition"]) == (column.name, column.definition)
-    return merged(vote["spans"]) if vote and is_same else None
+def _is_measured(column: EventColumn) -> ColumnElement[bool]:
+    """Return whether a slice's job has measured this column."""
+    return slices.c.event_times.contains({"column": column.name, "definition": column.definition}).is_(True)
+
+
+def vote_may_overlap(column: EventColumn, period: Period) -> ColumnElement[bool]:
+    """Return whether a slice has voted for records that may be from the period."""
+    path = literal_column("'strict $.spans[*] ? (@[0] < $end && @[1] >= $start)'::jsonpath")
+    limits = literal({"start": to_micros(period.start), "end": to_micros(period.end)}, JSONB)
+    return (slices.c.records > 0) & (~_is_measured(column) | func.jsonb_path_exists(slices.c.event_times, path, limits))
 
 
 def record_commit(conn: Connection, column: EventColumn | None, row: Transaction) -> bool:
@@ -37,7 +55,8 @@ def record_commit(conn: Connection, column: EventColumn | None, row: Transaction
     s, votes = slices.c, list[Spans | None]()
     if column:
         epoch = s.pipeline == row.pipeline, s.txid == row.txid, s.epoch == row.epoch
-        votes = [voted_spans(column, each) for each in conn.scalars(select(s.event_times).where(*epoch, s.records > 0))]
+        measured = case((_is_measured(column), s.event_times["spans"]))
+        votes += conn.scalars(select(measured).where(*epoch, s.records > 0))
     is_measured = column is not None and None not in votes
     if row.releases is not None:
         # The released records may have had no usable value when the other rows were stored.
@@ -58,7 +77,7 @@ def is_of(column: EventColumn) -> ColumnElement[bool]:
 
 def has_row(*conditions: ColumnElement[bool]) -> Exists:
     """Return whether the enclosing query's transaction has such a row."""
-    return exists().where(_E.pipeline == _T.pipeline, _E.txid == _T.txid, *conditions)
+    return exists().where(_E.pipeline == _T.pipeline, _E.txid == _T.txid, *conditions).correlate(transactions)
 
 
 def is_lost(column: EventColumn) -> Exists:
@@ -76,7 +95,7 @@ def replayed_by_other_column(
 ) -> set[int]:
     """Find the transactions whose current result may come from a backfill of this period by another column."""
     is_replaced = exists().where(*_results(pipeline), _T.txid == _E.txid, _T.revision > _E.revision)
-    query = select(_E.txid).where(_E.pipeline == pipeline, _E.txid > after, _E.revision > 0, overlaps(period))
+    query = select(_E.txid).where(_E.pipeline == pipeline, _E.txid > after, _E.revision > 0, overlaps_period(period))
     return set(conn.scalars(query.where(_E.time_column != (column.name if column else ""), ~is_replaced)))
 
 
@@ -117,6 +136,13 @@ def prune(conn: Connection, pipeline: str, until: int) -> None:
     for name, times in spans.items():
         coverage = Coverage.COMPLETE if needed <= complete[name] else Coverage.LOST
         widen(conn, pipeline, name, "", [EventRange(0, merged(times), coverage)])
+
+
+def covers_pruned(conn: Connection, column: EventColumn, line: Line) -> bool:
+    """Return whether the event times of all pruned transactions are known. A prune may not have finished."""
+    anchor = exists().where(_E.pipeline == line.pipeline, _E.txid == 0, _E.time_column == column.name)
+    unknown = exists().where(*_results(line.pipeline), _T.txid <= line.pruned, ~is_known(column))
+    return conn.execute(select(anchor.where(_E.coverage == Coverage.COMPLETE) & ~unknown)).scalar_one()
 
 
 def _results(pipeline: str) -> list[ColumnElement[bool]]:

@@ -1,17 +1,21 @@
-"""The Kafka timestamps that each transaction covers, and the transactions that cover a period."""
+"""The Kafka timestamps that each transaction covers, and a period's transactions by those or by event time."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
-from sqlalchemy import Connection, and_, delete, exists, func, or_, select
+from sqlalchemy import ColumnElement, Connection, and_, delete, exists, func, or_, select
 from sqlalchemy.dialects.postgresql import insert
 
+from ratchet.ledger.event_ranges import overlaps_period
 from ratchet.ledger.period import Period
 from ratchet.ledger.rows import Line, Prune, Transaction
-from ratchet.ledger.schema import prunes, slices, time_ranges, transactions
+from ratchet.ledger.schema import event_ranges, prunes, slices, time_ranges, transactions
 from ratchet.ledger.states import State
+from ratchet.protocol import event_times
+from ratchet.spec.event_time import EventColumn
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 
 
 @dataclass(frozen=True)
@@ -24,6 +28,21 @@ class Overlap:
     """Committed transactions without a time range that were planned after the period began."""
     pruned: bool = False
     """Whether pruned transactions may have such records."""
+    warnings: tuple[str, ...] = field(default=(), compare=False)
+    """Sentences about transactions from before the period whose event times can no longer be read."""
+
+    def describe_empty(self, spec: Pipeline, period: str) -> str:
+        """Explain that no transaction was found."""
+        column = f" by {spec.event_time}" if spec.event_time else ""
+        problem = f"{spec.name}: no committed transaction has records from {period}{column}."
+        return " ".join([problem, f"Check the dates against `ratchet status {spec.name}`.", *self.warnings])
+
+
+def has_range(spec: Pipeline) -> ColumnElement[bool]:
+    """Return whether the enclosing query's transaction has a known range of the times that dates refer to."""
+    if column := spec.event_column:
+        return event_times.is_known(column)
+    return exists().where(time_ranges.c.pipeline == transactions.c.pipeline, time_ranges.c.txid == transactions.c.txid)
 
 
 def store_from_votes(conn: Connection, row: Transaction) -> None:
@@ -52,6 +71,7 @@ def prune(conn: Connection, spec: Pipeline, progress: Prune, until: int) -> None
         later = {"latest": func.greatest(r.latest, latest)}
         conn.execute(anchor.on_conflict_do_update(index_elements=[r.pipeline, r.txid], set_=later))
     conn.execute(delete(time_ranges).where(*batch))
+    event_times.prune(conn, spec.name, until)
 
 
 def in_flight(conn: Connection, spec: Pipeline, line: Line, period: Period) -> tuple[list[int], list[int]]:
@@ -59,6 +79,8 @@ def in_flight(conn: Connection, spec: Pipeline, line: Line, period: Period) -> t
     t, s = transactions.c, slices.c
     limit = t.txn_time + spec.max_future
     overlaps = and_(func.least(s.earliest, limit) < period.end, s.latest >= period.start, limit >= period.start)
+    if column := spec.event_column:
+        overlaps = event_times.vote_may_overlap(column, period)
     query = (
         select(t.txid, func.bool_or(overlaps), func.bool_or(s.voted_at.is_(None) & (s.try_number > 0)))
         .join(slices, and_(s.pipeline == t.pipeline, s.txid == t.txid, s.epoch == t.epoch))
@@ -70,7 +92,67 @@ def in_flight(conn: Connection, spec: Pipeline, line: Line, period: Period) -> t
 
 
 def overlapping(conn: Connection, spec: Pipeline, line: Line, period: Period, after: int = 0) -> Overlap:
-    """Find a period's transactions with a txid above `after`.
+    """Find a period's transactions with a txid above `after`."""
+    column, after = spec.event_column, max(after, line.pruned)
+    overlap = (
+        _by_event_time(conn, spec, line, period, after, column)
+        if column
+        else _by_kafka_time(conn, spec, line, period, after)
+    )
+    if others := event_times.replayed_by_other_column(conn, spec.name, column, period, after):
+        unknown = tuple(txid for txid in overlap.unknown if txid not in others)
+        return replace(overlap, committed=tuple(sorted({*overlap.committed, *others})), unknown=unknown)
+    return overlap
+
+
+def _by_event_time(
+    conn: Connection, spec: Pipeline, line: Line, period: Period, after: int, column: EventColumn
+) -> Overlap:
+    """Select by the ranges of all definitions of the column.
+
+    Any transaction can have future event times. But if one whose records are gone failed every later period, a pipeline
+    that adds `event_time` could never be backfilled again, so it gets a warning.
+    """
+    t, e = transactions.c, event_ranges.c
+    in_period = e.time_column == column.name, overlaps_period(period)
+    overlaps = event_times.has_row(*in_period)
+    is_old = event_times.is_lost(column) & (t.txn_time + spec.max_future < period.start)
+    query = (
+        select(t.txid, t.state, overlaps.label("overlaps"), is_old.label("is_old"))
+        .where(t.pipeline == spec.name, t.revision == 0, t.txid.between(after + 1, line.head))
+        .where(overlaps | ~event_times.is_known(column))
+    )
+    rows = conn.execute(query.order_by(t.txid)).all()
+    unknown = [row for row in rows if row.state == State.COMMITTED and not row.overlaps]
+    unchecked = [spans(old)] if (old := [row.txid for row in unknown if row.is_old]) else []
+    pruned = conn.execute(
+        select(exists().where(e.pipeline == spec.name, e.txid <= line.pruned, *in_period))
+    ).scalar_one()
+    if line.pruned and not pruned and not event_times.covers_pruned(conn, column, line):
+        pruned = _may_be_pruned(conn, spec, line, period)
+        unchecked += [] if pruned else ["pruned transactions"]
+    return Overlap(
+        tuple(row.txid for row in rows if row.state == State.COMMITTED and row.overlaps),
+        tuple(row.txid for row in rows if row.state == State.VOIDED and row.overlaps),
+        tuple(row.txid for row in unknown if not row.is_old),
+        pruned,
+        tuple(
+            f"WARNING: the {spec.time_label} of {each} are unknown, because the records are gone. They were loaded "
+            "before this period, and any rows that were dated ahead into it remain."
+            for each in unchecked
+        ),
+    )
+
+
+def _may_be_pruned(conn: Connection, spec: Pipeline, line: Line, period: Period) -> bool:
+    r = time_ranges.c
+    is_earlier = exists().where(prunes.c.pipeline == spec.name, prunes.c.committed_before >= period.start)
+    is_reached = exists().where(r.pipeline == spec.name, r.txid <= line.pruned, r.latest >= period.start)
+    return conn.execute(select(is_earlier | is_reached)).scalar_one()
+
+
+def _by_kafka_time(conn: Connection, spec: Pipeline, line: Line, period: Period, after: int) -> Overlap:
+    """Select by the ranges of Kafka timestamps.
 
     A timestamp counts as at most `max_future` after its transaction was planned. Otherwise one record dated 2099 would
     make its transaction part of every later period.
@@ -81,15 +163,13 @@ def overlapping(conn: Connection, spec: Pipeline, line: Line, period: Period, af
     query = (
         select(t.txid, t.state, r.txid.is_not(None).label("is_known"))
         .outerjoin(time_ranges, and_(r.pipeline == t.pipeline, r.txid == t.txid))
-        .where(t.pipeline == spec.name, t.revision == 0, t.txid.between(max(after, line.pruned) + 1, line.head))
+        .where(t.pipeline == spec.name, t.revision == 0, t.txid.between(after + 1, line.head))
         .where(or_(overlaps, r.txid.is_(None) & (t.txn_time >= period.start)))
     )
     rows = conn.execute(query.order_by(t.txid)).all()
-    pruned = exists().where(prunes.c.pipeline == spec.name, prunes.c.committed_before >= period.start)
-    pruned |= exists().where(r.pipeline == spec.name, r.txid <= line.pruned, r.latest >= period.start)
     return Overlap(
         tuple(row.txid for row in rows if row.state == State.COMMITTED and row.is_known),
         tuple(row.txid for row in rows if row.state == State.VOIDED and row.is_known),
         tuple(row.txid for row in rows if row.state == State.COMMITTED and not row.is_known),
-        conn.execute(select(pruned)).scalar_one(),
+        _may_be_pruned(conn, spec, line, period),
     )

@@ -122,6 +122,12 @@ class Kafka(MetadataClient):
         found = self._with_retries(look, right)
         return found if before is None else self._wanted(found, before)
 
+    def offsets_at(self, offsets: TopicOffsets, partitions: list[int], at: datetime) -> dict[int, int]:
+        """Return each partition's first offset at or after a time, at most its last stable offset in `offsets`."""
+        lookup = partial(self._list_offsets, offsets.topics, partitions, millis(at))
+        first = self._with_retries(lookup, describe_privilege(offsets.topics.names))
+        return {p: first[p] if 0 <= first[p] < offsets.stable[p] else offsets.stable[p] for p in partitions}
+
     def mirror(self, group: str, offsets: Mapping[Place, int]) -> None:
         """Set the committed offsets of a consumer group to exactly `offsets`, {place: next offset}, back or forth.
 

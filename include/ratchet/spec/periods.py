@@ -41,7 +41,11 @@ class Periods(Declaration, frozen=True):
 
     def due_until(self, now: datetime) -> datetime:
         """Return the end of the last period whose lateness has passed."""
-        return _EPOCH + (now - _EPOCH - self.lateness) // self.every * self.every
+        return self.start_of(now.astimezone(UTC) - self.lateness)
+
+    def start_of(self, time: datetime) -> datetime:
+        """Return the start of the period that contains a time."""
+        return _EPOCH + (time - _EPOCH) // self.every * self.every
 
     def problems(self, source: Topic, sinks: Sequence[DeclaredSink], plan: str) -> Iterator[str]:
         """Yield the reasons why a pipeline with these parts cannot close periods."""

@@ -15,17 +15,17 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
-from ratchet.ledger.work import counted
+from ratchet.ledger.work import clause, counted
 from ratchet.operate.replays import replay
 from ratchet.operate.replays.advice import lookup_warning, pruned_gaps
 from ratchet.operate.replays.diff import Difference
 from ratchet.operate.replays.replay import Asked
 from ratchet.operate.snapshot.staleness import stale_transactions
-from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries, time_ranges_of
+from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries
 from ratchet.protocol import offline, replays
 from ratchet.protocol.applied import voted
 from ratchet.protocol.eligibility import Eligibility, Offsets, Reason, retention_advice
-from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping
+from ratchet.protocol.time_ranges import Overlap, has_range, in_flight, overlapping
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
@@ -201,14 +201,15 @@ def _of_period(
 ) -> tuple[Sequence[int], list[str], list[str]]:
     conn, spec, line = eligibility.conn, eligibility.spec, eligibility.line
     overlap, notes, problems = overlapping(conn, spec, line, period), list[str](), list[str]()
-    undated = _undated_voids(conn, line, period)
+    undated = _undated_voids(conn, spec, line, period)
     processed, started = ([], []) if selection.stale else in_flight(conn, spec, line, period)
     if overlap == Overlap() and not undated and not processed:
-        raise NotRevisable(
-            f"{spec.name}: no committed transaction has records from "
-            f"{period.describe(selection.timezone or spec.timezone)}. Check the dates against "
-            f"`ratchet status {spec.name}`."
-        )
+        raise NotRevisable(overlap.describe_empty(spec, period.describe(selection.timezone or spec.timezone)))
+    if spec.event_time:
+        notes += [
+            f"the dates select whole transactions by the column {spec.event_time}",
+            *map(clause, overlap.warnings),
+        ]
     unknown = overlap.unknown
     if selection.stale:
         unknown = [txid for txid, each in summaries(conn, spec, unknown).items() if each.stale]
@@ -231,13 +232,12 @@ def _of_period(
     return overlap.committed, notes, problems
 
 
-def _undated_voids(conn: Connection, line: Line, period: Period) -> list[int]:
+def _undated_voids(conn: Connection, spec: Pipeline, line: Line, period: Period) -> list[int]:
     """Return the voided transactions that may have records from the period. Accepted losses have no slices."""
     c, s = transactions.c, slices.c
     count = select(func.count()).where(s.pipeline == c.pipeline, s.txid == c.txid, s.epoch == c.epoch).scalar_subquery()
     query = select(c.txid).where(c.pipeline == line.pipeline, c.state == State.VOIDED, c.txid <= line.head)
-    txids = conn.execute(query.where(c.txn_time >= period.start, count > 0)).scalars().all()
-    return sorted(set(txids) - time_ranges_of(conn, line.pipeline, txids).keys()) if txids else []
+    return sorted(conn.scalars(query.where(c.txn_time >= period.start, count > 0, ~has_range(spec))))
 
 
 def _why_unknown(spec: Pipeline, txids: Sequence[int], option: str = "") -> str:

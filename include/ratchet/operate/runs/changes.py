@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
 from sqlalchemy import Connection, func, select
 
 from ratchet.ledger.period import Period
 from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Transaction
-from ratchet.ledger.schema import slices, time_ranges, transactions
+from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
+from ratchet.operate.snapshot.versions import time_ranges_of
 from ratchet.protocol.applied import voted
 from ratchet.protocol.resends import describe_unsent
 from ratchet.sinks.lookup import sinks_of, totals_of
@@ -58,15 +59,14 @@ def describe_release(conn: Connection, row: Transaction) -> list[str]:
 
 def describe_span(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> str:
     """Name transactions together with the range of their records' timestamps."""
-    c = time_ranges.c
-    query = select(func.min(c.earliest), func.max(c.latest), func.count())
-    earliest, latest, known = conn.execute(query.where(c.pipeline == spec.name, among(c.txid, txids))).one()
-    if earliest is None:
+    known = time_ranges_of(conn, spec.name, txids, spec.event_column)
+    times = [time.astimezone(UTC) for each in known.values() for time in (each.earliest, each.latest) if time]
+    if not times:
         return spans(txids)
     # A period excludes its end.
-    period = Period(earliest, latest + timedelta(seconds=1)).describe(spec.timezone)
-    unknown = "" if known == len(txids) else " and others that were not recorded"
-    return f"{spans(txids)}, with Kafka timestamps from {period}{unknown}"
+    period = Period(min(times), max(times) + timedelta(seconds=1)).describe(spec.timezone)
+    unknown = "" if len(known) == len(txids) else " and others that were not recorded"
+    return f"{spans(txids)}, with {spec.time_label} from {period}{unknown}"
 
 
 def describe_rows(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> str:

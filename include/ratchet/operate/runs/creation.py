@@ -19,7 +19,8 @@ from ratchet.ledger.transactions import lock_pipeline, read_line, read_transacti
 from ratchet.ledger.work import Claim, Run
 from ratchet.operate.replays.replay import STEP
 from ratchet.operate.runs.progress import up_to_date
-from ratchet.protocol import claims, fills, replays
+from ratchet.protocol import backlog, claims, fills, replays
+from ratchet.protocol.allocate import note_planned
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping
 from ratchet.spec.pipeline import Pipeline
@@ -41,19 +42,18 @@ def for_period(
     """
     line = read_line(conn, spec.name)
     overlap = overlapping(conn, spec, line, period) if line else Overlap()
-    txids, notes = set(overlap.committed), list[str]()
+    txids, notes = set(overlap.committed), list(overlap.warnings)
     prepared = max(in_flight(conn, spec, line, period)[0], default=0) if line else 0
     if load is None and overlap == Overlap() and not prepared:
-        raise NotRevisable(
-            f"{spec.name}: no committed transaction has records from {period.describe(spec.timezone)}. Check the "
-            f"dates against `ratchet status {spec.name}`."
-        )
+        raise NotRevisable(overlap.describe_empty(spec, period.describe(spec.timezone)))
     if overlap.voided:
         notes.append(f"Left out as voided: {spans(overlap.voided)}.")
     now: datetime = conn.execute(select(func.clock_timestamp())).scalar_one()
     since = min(since or now, now)
     if line and load is not None:
-        txids |= _own_transaction(conn, line, run)
+        if not (spec.event_time or backlog.is_cut(spec)):
+            # Otherwise that transaction can be months away from the run's date.
+            txids |= _own_transaction(conn, line, run)
         if not run.clear_number and (kept := _current_and_final(conn, spec, line, sorted(txids), since)):
             txids -= kept
             notes.append(f"Kept {spans(kept)}, which came from the current code version and cannot be replayed.")
@@ -103,8 +103,19 @@ def for_queue(conn: Connection, spec: Pipeline, run: Run, claim: Claim) -> Reque
 
 
 def for_cleared_batch(conn: Connection, spec: Pipeline, run: Run) -> Request | None:
-    """Describe the rest of a batch whose run was cleared."""
+    """Describe the work of a cleared run with several transactions: the rest, or the replay of a finished load."""
     earlier = requests.of_run(conn, spec.name, run, before_clear=True)
+    line = read_line(conn, spec.name)
+    if earlier and line and (earlier.kind == "load" or (earlier.kind == "clear" and len(earlier.txids) > 1)):
+        earlier = note_planned(conn, line, earlier)
+        if not earlier.is_loaded(line.head):
+            again = replace(earlier, clear_number=run.clear_number, code_hash=spec.code_hash)
+            return replace(again, failure=None, attempt=0, ended_at=None)
+        txids = earlier.txids or range(earlier.head + 1, earlier.until_txid + 1)
+        t = schema.transactions.c
+        voided = set(conn.scalars(select(t.txid).where(t.pipeline == spec.name, t.state == State.VOIDED)))
+        now: datetime = conn.execute(select(func.clock_timestamp())).scalar_one()
+        return _new(conn, spec, run, "clear", now, [txid for txid in txids if txid not in voided])
     return _new(conn, spec, run, "queue", earlier.since, earlier.txids) if earlier and earlier.kind == "queue" else None
 
 
@@ -130,7 +141,8 @@ def extend(ledger: Ledger, spec: Pipeline, run: Run, request: Request) -> bool:
         line = lock_pipeline(conn, spec.name)
         if line is None:
             return False
-        later = sorted(set(overlapping(conn, spec, line, request.period, request.head).committed) - set(request.txids))
+        overlap = overlapping(conn, spec, line, request.period, request.head)
+        later = sorted({*overlap.committed, *(overlap.unknown if spec.event_time else ())} - set(request.txids))
         settled = up_to_date(conn, spec, later, request.since) | _current_and_final(
             conn, spec, line, later, request.since
         )
@@ -178,6 +190,12 @@ def _current_and_final(conn: Connection, spec: Pipeline, line: Line, txids: list
 def _why_incomplete(spec: Pipeline, overlap: Overlap) -> str | None:
     if overlap.pruned:
         return "Pruned transactions may have records from this period, and their rows remain. Choose a later period."
+    if overlap.unknown and spec.event_time:
+        return (
+            f"The {spec.time_label} of {spans(overlap.unknown)} are unknown and may be from this period, because the "
+            "records are not kept and Kafka did not return them. The old rows remain. Check Kafka, choose a period "
+            f"after they were loaded, or select other txids with `ratchet replay {spec.name} --from`."
+        )
     if overlap.unknown:
         return (
             f"Kafka no longer has all records of {spans(overlap.unknown)}, which may be from this period, so the old "

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from sqlalchemy import Connection, exists, func, or_, select
+from sqlalchemy import Connection, func, or_, select
 
 from ratchet.ledger import letters, requests
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import Request, among
 from ratchet.ledger.rows import Transaction
-from ratchet.ledger.schema import time_ranges, transactions
+from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Run, clause, counted
@@ -23,10 +23,17 @@ from ratchet.operate.snapshot import gaps
 from ratchet.protocol import claims
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import last_error
+from ratchet.protocol.time_ranges import has_range
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 
-_TITLES = {"backfill": "Backfill", "dates": "Replay", "clear": "Cleared run", "queue": "Queued replays"}
+_TITLES = {
+    "backfill": "Backfill",
+    "dates": "Replay",
+    "clear": "Cleared run",
+    "queue": "Queued replays",
+    "load": "Load of a backlog",
+}
 
 
 @dataclass(frozen=True)
@@ -102,6 +109,8 @@ def _title(spec: Pipeline, request: Request) -> str:
 
 
 def _clock(spec: Pipeline, request: Request) -> list[str]:
+    if request.period and spec.event_time:
+        return [f"The dates select whole transactions by the column {spec.event_time}."]
     other = f"the column {spec.close.column}" if spec.close else "a time in the data"
     return [f"The dates select whole transactions by Kafka timestamp, not by {other}."] if request.period else []
 
@@ -123,13 +132,12 @@ def _results(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
     loaded = conn.execute(originals.where(new, c.state == State.COMMITTED)).scalars().all()
     voided: Sequence[int] = ()
     if request.period_start:
-        has_range = exists().where(time_ranges.c.pipeline == c.pipeline, time_ranges.c.txid == c.txid)
-        may_overlap = new | (~has_range & (c.txn_time >= request.period_start))
+        may_overlap = new | (~has_range(spec) & (c.txn_time >= request.period_start))
         voided = conn.execute(originals.where(may_overlap, c.state == State.VOIDED)).scalars().all()
     if voided:
         lines.append(f"Voided or accepted as lost, and possibly from this period: {spans(voided)}.")
-    if loaded and request.kind == "backfill":
+    if loaded and request.kind in ("backfill", "load"):
         lines.append(f"Loaded {spans(loaded)}. New rows: {describe_rows(conn, spec, loaded)}.")
-    elif not (request.txids or request.failure or request.notes or voided):
+    elif request.period and not (request.txids or request.failure or request.notes or voided):
         lines.append("No transaction has records from this period, so nothing was replayed.")
     return lines

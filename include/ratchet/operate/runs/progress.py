@@ -114,7 +114,7 @@ def problems(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str
         overlap = overlapping(conn, spec, line, request.period, after=request.head)
         if overlap.pruned and line.pruned > request.head and not request.failure:
             yield "Transactions were pruned during this run, so its result is unchecked. Increase keep_history."
-        later = sorted(set(overlap.committed) - set(request.txids))
+        later = sorted({*overlap.committed, *(overlap.unknown if spec.event_time else ())} - set(request.txids))
         earlier = set(later) - up_to_date(conn, spec, later, request.since)
         refusals = Eligibility(conn, spec, line).refusals(sorted(earlier))
         stale = {txid for txid in earlier if txid <= request.until_txid and txid not in refusals}
@@ -181,7 +181,7 @@ def _undelivered(conn: Connection, spec: Pipeline, request: Request) -> Iterator
             continue
         if each.is_attached:
             yield f"{each.destination} has not received the result. See `ratchet status {spec.name}`."
-        elif request.kind != "queue":
+        elif request.kind not in ("queue", "load"):
             # Recovery procedures use `ratchet replay` while a destination is detached.
             attach = command_for("attach", spec.name, each.destination)
             yield f"{each.destination} is detached and has not received the result. Run `{attach}`."

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import partial
 from time import monotonic
 
@@ -26,7 +26,7 @@ from ratchet.ledger.work import Claim, Run
 from ratchet.logs import get_logger
 from ratchet.operate.runs import creation, unloaded
 from ratchet.operate.runs.progress import progress_of
-from ratchet.protocol import claims, offline, replays
+from ratchet.protocol import backlog, claims, offline, replays
 from ratchet.protocol.begin import KafkaOffsets, begin
 from ratchet.protocol.begin_result import Begun, Skip, Skipped
 from ratchet.protocol.claims import IsActive
@@ -39,6 +39,8 @@ from ratchet.source.offsets import KnownLogs
 from ratchet.spec.pipeline import Pipeline
 
 _MAX_IDLE_ROUNDS = 20
+_END_OF_TIME = datetime(9999, 1, 1, tzinfo=UTC)
+"""A record of any interval may have an event time in a backfill's period."""
 _LEFT_TO_OTHERS = (Skip.ADOPTED, Skip.COMMITTED_BY_ANOTHER, Skip.REPLAY_WAITS, Skip.COMMITTED_BEFORE)
 
 
@@ -53,6 +55,7 @@ class Runner:
     is_active: IsActive
     max_records: int | None = None
     record_size: RecordSize | None = None
+    offsets_at: backlog.OffsetsAt | None = None
 
     def request(self) -> Request | None:
         with self.ledger.begin() as conn:
@@ -103,7 +106,9 @@ class Runner:
         self, interval_end: datetime | None = None, *, drains: bool = False, replay_first: bool = False
     ) -> Begun | Skipped | Request:
         """Return the run's only transaction, why it has nothing to do, or a request for `work`."""
-        if request := self.request() or self._resume_batch():
+        request = self.request() or self._resume_batch()
+        # A load that has ended belongs to a deleted run with the same id.
+        if request and not (request.kind == "load" and request.ended_at):
             begun = self._claim_next(request)
         else:
             begun = self._begin(interval_end, drains=drains, replay_first=replay_first)
@@ -179,12 +184,16 @@ class Runner:
             interval_end,
             drains=drains,
             record_size=self.record_size,
+            offsets_at=self.offsets_at,
             replay_first=replay_first,
             for_request=for_request,
         )
 
     def _claim_next(self, request: Request) -> Begun | Skipped:
-        return self._begin(request.period_end if request.kind == "backfill" else None, for_request=True)
+        end = request.period_end if request.kind in ("backfill", "load") else None
+        if request.kind == "backfill" and self.spec.event_time:
+            end = _END_OF_TIME
+        return self._begin(end, drains=request.kind == "load", for_request=True)
 
     def _stored(self) -> Request:
         with self.ledger.begin() as conn:
@@ -196,7 +205,7 @@ class Runner:
         """Return the offsets that a backfill loads up to. Without intervals, any unread record may be in its period."""
         with self.ledger.begin() as conn:
             line = read_line(conn, self.spec.name)
-        end = period.end if self.spec.plan == "interval" else None
+        end = period.end if self.spec.plan == "interval" and not self.spec.event_time else None
         before = end_of_interval(self.ledger, self.spec, end, MOST_OFFSETS)
         offsets = self.kafka_offsets(before, KnownLogs(line.topics) if line else None)
         with self.ledger.snapshot() as conn:
@@ -226,6 +235,9 @@ class Runner:
             with self.ledger.begin() as conn:
                 if request := creation.for_queue(conn, self.spec, self.run, begun.claim):
                     requests.store(conn, request)
+        elif isinstance(begun, Begun) and begun.how == "allocated" and backlog.is_cut(self.spec):
+            with self.ledger.begin() as conn:
+                request = requests.of_run(conn, self.spec.name, self.run)
         return request is not None
 
     def _is_all(self, request: Request, claim: Claim) -> bool:

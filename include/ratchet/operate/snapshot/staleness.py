@@ -148,7 +148,7 @@ def _joined(spans: Iterator[StaleSpan]) -> StaleSpan:
 
 def _union(a: TimeRange, b: TimeRange) -> TimeRange:
     times = [each for each in (a.earliest, a.latest, b.earliest, b.latest) if each]
-    return TimeRange(min(times, default=None), max(times, default=None))
+    return TimeRange(min(times, default=None), max(times, default=None), a.column)
 
 
 def _describe(span: StaleSpan, result: Staleness) -> str:

@@ -18,6 +18,7 @@ from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.operate.snapshot.result import Result, letters_before, result_of, rows_of
 from ratchet.operate.snapshot.status import Standing, statuses
 from ratchet.operate.snapshot.versions import TimeRange, time_ranges_of
+from ratchet.spec.event_time import EventColumn
 
 NEWEST = 500
 """Only this many of a transaction's newest events, and of its newest slices across epochs, are read."""
@@ -169,10 +170,10 @@ class TransactionDetails:
     missing_sinks: tuple[str, ...] = ()
 
 
-def transaction(ledger: Ledger, pipeline: str, txid: int) -> TransactionDetails:
-    """Read one transaction. Raises Fenced if it does not exist or was pruned."""
+def transaction(ledger: Ledger, pipeline: str, txid: int, column: EventColumn | None = None) -> TransactionDetails:
+    """Read one transaction, dated by `column` if given. Raises Fenced if it does not exist or was pruned."""
     with ledger.snapshot() as conn:
-        return read(conn, pipeline, txid)
+        return read(conn, pipeline, txid, column)
 
 
 def of_run(ledger: Ledger, pipeline: str, dag_id: str, run_id: str) -> tuple[Binding, ...]:
@@ -184,7 +185,7 @@ def of_run(ledger: Ledger, pipeline: str, dag_id: str, run_id: str) -> tuple[Bin
         return tuple(Binding.all(rows))
 
 
-def read(conn: Connection, pipeline: str, txid: int) -> TransactionDetails:
+def read(conn: Connection, pipeline: str, txid: int, column: EventColumn | None = None) -> TransactionDetails:
     """Like `transaction`, within an existing snapshot."""
     read_transaction(conn, pipeline, txid)
     status = statuses(conn, [pipeline])[pipeline]
@@ -214,7 +215,7 @@ def read(conn: Connection, pipeline: str, txid: int) -> TransactionDetails:
         tuple(_claims(history)),
         Replay.one_or_none(conn.execute(request)),
         history,
-        time_ranges_of(conn, pipeline, [txid]).get(txid),
+        time_ranges_of(conn, pipeline, [txid], column).get(txid),
         next((row.code_hash for row in rows if result and row.revision == result.revision), None),
     )
 
