@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pyarrow as pa
@@ -11,28 +12,20 @@ from structlog.testing import capture_logs
 from ratchet import Append, Json, Pipeline, Topic
 from ratchet.errors import BrokenBatch
 from ratchet.ledger.topics import Topics
-from ratchet.ledger.work import OffsetRange
+from ratchet.ledger.work import OffsetRange, SliceToken, SliceWork
 from ratchet.source.fetch.reader import ColumnarReading
 from ratchet.source.letters import Letters
 from ratchet.spark import slice as slices
 from ratchet.spark.intake import parts_of
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
+from ratchet.testing.records import TIME
 
 USUAL = {"bootstrap.servers": "a:1"}
 UNFIT = {**USUAL, "client.dns.lookup": "resolve_canonical_bootstrap_servers_only"}
 TOPICS = Topics.one("t", "id")
 RANGES = (OffsetRange("t", 0, 5, 500_000), OffsetRange("t", 1, 0, 9))
-WORK = SimpleNamespace(
-    ranges=RANGES,
-    topics=TOPICS,
-    token=SimpleNamespace(txid=7, slice=3),
-    releases=None,
-    was_committed=False,
-    cutoff=None,
-    baseline=None,
-    exempt_key_fields={},
-)
+WORK = SliceWork(SliceToken("p", 7, 1, 3, 1), RANGES, {}, TIME, TOPICS, 1, {})
 
 
 def choose(monkeypatch, reader: str, kafka: dict[str, str], work=WORK):
@@ -71,8 +64,7 @@ def test_what_the_spec_names_is_no_news(monkeypatch, kafka):
 
 @pytest.mark.parametrize("reader", ["columnar", "spark"])
 def test_dead_letters_are_read_from_the_ledger_whatever_reads_the_topic(monkeypatch, reader):
-    token = SimpleNamespace(txid=7, slice=3, pipeline="p")
-    work = SimpleNamespace(**{**vars(WORK), "token": token, "releases": "no"})
+    work = replace(WORK, releases="no")
     intake, given, logged = choose(monkeypatch, reader, UNFIT, work)
     assert intake.letters == Letters("", "p", 7, "no") and intake.parts == parts_of(RANGES)
     assert given[0] == "parts" and logged == []

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 from ratchet.ledger.baseline import Baseline
 from ratchet.ledger.cutoff import Cutoff
+from ratchet.ledger.manifest import Contents, Manifest
 from ratchet.ledger.row_limits import UNCHECKED, RowLimits
 from ratchet.ledger.topics import Topics, of_kafka
 
@@ -214,6 +215,8 @@ class Vote:
     latest: datetime | None = None
     drift: tuple[Mapping[str, object], ...] = ()
     """The schema drift of each topic, in its stored form."""
+    kept: Contents | None = None
+    """The chunks in which the slice kept its records, if it was asked to."""
 
 
 Relation = tuple[str, str]
@@ -249,3 +252,11 @@ class SliceWork:
     exempt_key_fields: ExemptKeyFields = field(default_factory=dict[str, Sequence[str]])
     baseline: Baseline | None = None
     """The result that a replay replaces, unless the operator accepts losses."""
+    kept: Manifest | None = None
+    """The kept records to read instead of Kafka."""
+    keeps: bool = False
+    """Whether the job keeps the records that it reads from Kafka."""
+
+    @property
+    def reads_kafka(self) -> bool:
+        return self.releases is None and self.kept is None

@@ -78,13 +78,14 @@ def held(conn: Connection, numbers: Sequence[int]) -> frozenset[int]:
     return frozenset(conn.execute(query).scalars())
 
 
-def forget_all(conn: Connection, row: Transaction) -> None:
-    """Take the writers of a transaction's revision out of the ledger, since its rows are committed."""
-    conn.execute(
-        delete(writers).where(
-            writers.c.pipeline == row.pipeline, writers.c.txid == row.txid, writers.c.revision == row.revision
-        )
-    )
+def forget_all(conn: Connection, row: Transaction) -> dict[int, Relation]:
+    """Take the writers of a transaction's revision out of the ledger, since its rows are committed.
+
+    Returns the table of each.
+    """
+    c = writers.c
+    statement = delete(writers).where(c.pipeline == row.pipeline, c.txid == row.txid, c.revision == row.revision)
+    return {w.writer: (w.schema, w.relation) for w in conn.execute(statement.returning(c.writer, c.schema, c.relation))}
 
 
 def forget(conn: Connection, numbers: Sequence[int]) -> None:

@@ -10,10 +10,11 @@ from sqlalchemy import Connection, func
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from ratchet.errors import Refused, StageMismatch
-from ratchet.ledger import destination_gaps, steps, writers
+from ratchet.ledger import destination_gaps, kept, steps, writers
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_line
+from ratchet.protocol import keeping
 from ratchet.protocol.applied import voted_of
 from ratchet.protocol.failures import first_line, refers_to_nothing, sqlstate_of
 from ratchet.protocol.offsets.generations import window
@@ -134,9 +135,13 @@ def decide(
     details: Mapping[str, object],
 ) -> None:
     """Mark the row COMMITTED, record the commit for delivery, and drop the writer registrations that it no longer
-    needs.
+    needs. Raises Failed if its kept records do not match.
     """
-    writers.forget_all(conn, row)
+    tables = writers.forget_all(conn, row)
+    try:
+        keeping.commit(conn, row, [writer for writer, table in tables.items() if table == kept.RELATION])
+    except StageMismatch as error:
+        raise Failed from error
     if steps.record(conn, row):
         destination_gaps.extend_backlogs(conn, row, applied)
     detail = {"applied": applied, "seconds": round(time.monotonic() - started, 4), **details}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sqlalchemy import Connection, select
 
-from ratchet.errors import GONE, Halted, ReplayLoss
+from ratchet.errors import GONE, Halted, KeptRecordsDamaged, ReplayLoss
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
@@ -16,7 +16,7 @@ from ratchet.spec.pipeline import Pipeline
 
 LIFTED = {"failures": 0, "halted_at": None}
 """The column values that lift a halt and reset the failure count for an operator's retry."""
-_FINAL = frozenset(error.code for error in (*GONE, ReplayLoss))
+_FINAL = frozenset(error.code for error in (*GONE, KeptRecordsDamaged, ReplayLoss))
 
 
 def halt(conn: Connection, pipeline: str) -> Transaction | None:
@@ -39,7 +39,7 @@ def count_failure(conn: Connection, spec: Pipeline, row: Transaction) -> tuple[i
     """Return the failure count of a transaction whose claim ends now, and whether this failure halts it.
 
     A claim has failed if its transaction is neither PREPARED nor final, unless outages were the only cause, or if it is
-    PREPARED and its commit was refused. A revision that would lose values, or whose records are gone from Kafka, is
+    PREPARED and its commit was refused. A revision that would lose values, or whose records are gone or damaged, is
     given up at once, because no other work depends on it.
     """
     unfinished = row.state in (State.OPEN, State.ABORTED)

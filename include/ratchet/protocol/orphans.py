@@ -12,7 +12,7 @@ from psycopg.errors import UndefinedTable
 from sqlalchemy import Connection, exists, select, text
 from sqlalchemy.exc import OperationalError, ProgrammingError
 
-from ratchet.ledger import writers
+from ratchet.ledger import kept, writers
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Transaction, WriterRow
 from ratchet.ledger.schema import STAGE_SCHEMA, stages, transactions
@@ -34,6 +34,9 @@ _ORPHANED_WRITERS = text("""
         from ratchet.slices s, jsonb_each(s.sinks) as part (sink, said),
             jsonb_array_elements_text(said->'writers') named
         where s.pipeline = :pipeline and s.txid = :txid and s.epoch = cast(:epoch as int) and s.voted_at is not null
+        union all
+        select named::bigint from ratchet.slices s, jsonb_array_elements_text(s.kept->'writers') named
+        where s.pipeline = :pipeline and s.txid = :txid and s.epoch = cast(:epoch as int)
     )
     order by w.writer
 """)
@@ -103,8 +106,10 @@ def remove_within(conn: Connection, orphans: OrphanedWriters) -> None:
     remaining = [w for w in orphans if w.writer in registered]
     for relation, group in groupby(sorted(remaining, key=_relation), key=_relation):
         numbers = [w.writer for w in group]
+        if relation == kept.RELATION:
+            kept.discard(conn, orphans[0].pipeline, orphans[0].txid, numbers)
         # A staging table is dropped whole.
-        if relation[0] != STAGE_SCHEMA:
+        elif relation[0] != STAGE_SCHEMA:
             try:
                 with conn.begin_nested():
                     delta.discard(conn, relation, orphans[0].txid, numbers)

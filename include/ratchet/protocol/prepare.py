@@ -11,7 +11,7 @@ from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move
 from ratchet.ledger.work import Absent, counted
-from ratchet.protocol import time_ranges
+from ratchet.protocol import keeping, time_ranges
 from ratchet.spec.pipeline import Pipeline
 
 COMPACTED_AWAY = "compaction has removed some of its records"
@@ -67,10 +67,10 @@ def prepare_if_complete(conn: Connection, spec: Pipeline, row: Transaction) -> P
 def _previous_record_count(conn: Connection, row: Transaction) -> int | None:
     """Return the record count of the result that a replay replaces, or None if it replaces none.
 
-    Compaction only removes records, so an equal count means the same records.
+    Compaction only removes records, so an equal count means the same records. It cannot affect kept records.
     """
     c = transactions.c
-    if not row.revision or row.releases is not None:
+    if not row.revision or row.releases is not None or keeping.manifest_to_read(conn, row):
         return None
     conditions = (c.pipeline == row.pipeline, c.txid == row.txid)
     query = select(c.records).where(*conditions, c.state == State.COMMITTED, c.releases.is_(None))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from ratchet.errors import BadRow, Refused, ReplayLoss
+from ratchet.errors import BadRow, KeptRecordsDamaged, Refused, ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceWork, Vote, counted
 from ratchet.logs import get_logger
@@ -44,7 +44,7 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
     except Refused as refused:
         vote_no(ledger, work.token, str(refused))
         raise
-    except (BadRow, ReplayLoss) as error:
+    except (BadRow, KeptRecordsDamaged, ReplayLoss) as error:
         # The next epoch reads the limits and the spec's option again.
         vote_no(ledger, work.token, str(error).removeprefix(f"{spec.name}: "), error.code)
         raise

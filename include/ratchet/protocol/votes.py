@@ -22,7 +22,7 @@ from ratchet.ledger.schema import slices
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_transaction
 from ratchet.ledger.work import Claim, Relation, SinkVote, SliceToken, SliceWork, Vote, counted
-from ratchet.protocol import code_versions, cutoffs, key_exemptions, row_limits, tombstones
+from ratchet.protocol import code_versions, cutoffs, keeping, key_exemptions, row_limits, tombstones
 from ratchet.protocol.failures import other_code
 from ratchet.protocol.offsets.generations import lineages, source_of
 from ratchet.protocol.plan import read_ranges
@@ -243,6 +243,7 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
     is_checked = row.revision and row.releases is None and row.state == State.OPEN and not row.may_lose_values
     # All slices of an epoch follow the rules with which it began.
     is_strict = row.state == State.OPEN and row.decoder_version == key_exemptions.STRICT_DECODER
+    manifest = keeping.manifest_to_read(conn, row)
     return SliceWork(
         token=SliceToken(
             row.pipeline, row.txid, row.epoch, current.slice, current.try_number, row.revision, current.nonce
@@ -260,6 +261,8 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
         was_committed=row.revision > 0 or row.state == State.COMMITTED,
         ledger_url=conn.engine.url.render_as_string(hide_password=False),
         baseline=code_versions.baseline(conn, spec, row.txid, current.slice) if is_checked else None,
+        kept=manifest,
+        keeps=spec.keep_records is not None and row.state == State.OPEN and row.releases is None and manifest is None,
     )
 
 
@@ -289,6 +292,8 @@ def _fault(conn: Connection, spec: Pipeline, token: SliceToken, vote: Vote) -> s
     relations = stage.relations(conn, sinks, row)
     if not set(vote.sinks) <= relations.keys():
         return _GONE
+    if fault := keeping.vote_fault(conn, token, vote):
+        return fault
     found = writers.registered(conn, [writer for said in vote.sinks.values() for writer in said.writers])
     rows: dict[str, Rows] = {}
     for sink in sinks:
@@ -402,6 +407,7 @@ def _vote_columns(vote: Vote) -> dict[str, Any]:
         "cores": vote.cores,
         "earliest": vote.earliest,
         "latest": vote.latest,
+        "kept": vote.kept and vote.kept.to_json(),
     }
 
 

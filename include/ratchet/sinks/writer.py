@@ -19,9 +19,10 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from ratchet.errors import Fenced, LedgerUnreachable, TransformError, WritingFailed
-from ratchet.ledger import chunks, writers
+from ratchet.ledger import chunks, kept, writers
 from ratchet.ledger.connection import Ledger, be_patient, be_quick, driver_of
 from ratchet.ledger.fence import hold_try
+from ratchet.ledger.manifest import Chunk
 from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag, clause
 from ratchet.sinks.binary import encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
@@ -131,6 +132,7 @@ class Writer:
         self._going = {sink.name: _Going() for sink in sinks}
         self._open = ExitStack()
         self._conn: Connection | None = None
+        self._has_kept = False
 
     def __enter__(self) -> Writer:
         return self
@@ -163,6 +165,18 @@ class Writer:
         elif sum(each.waiting_bytes for each in self._going.values()) > _BUFFERS * BUFFER_BYTES:
             self._flush(max(self._sinks, key=lambda each: self._going[each.name].waiting_bytes))
 
+    def keep(self, encoded: Sequence[Chunk]) -> None:
+        """Store chunks of the task's input records, which all have the same writer number."""
+        token = self._into.token
+        with self._told(), self._refusals(kept.WRITER_NAME):
+            self._connect()
+            assert self._conn is not None
+            if not self._has_kept:
+                number, self._has_kept = encoded[0][0].writer, True
+                with _as_the_driver_says_it():
+                    writers.register(self._conn, token, self._tag, kept.WRITER_NAME, kept.RELATION, number)
+            kept.store(self._conn, token.pipeline, token.txid, encoded)
+
     def finish(self) -> dict[str, Written]:
         """Send what is waiting, and commit it if the try is still the current one; what was written for each sink."""
         for sink in self._sinks:
@@ -170,7 +184,8 @@ class Writer:
         for going in self._going.values():
             if going.files:
                 going.done = replace(going.done, manifest=going.files[0].pre_commit())
-        if written := [sink for sink in self._sinks if self._going[sink.name].done.writer]:
+        written = [sink for sink in self._sinks if self._going[sink.name].done.writer]
+        if written or self._has_kept:
             with self._told(), self._refusals(", ".join(sink.name for sink in self._sinks)):
                 self._connect()
                 assert self._conn is not None

@@ -15,8 +15,11 @@ from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, ExemptKeyFields, OffsetRange, SliceWork, divided
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
+from ratchet.sinks.writer import Writer
 from ratchet.source.coalescing import coalesce
 from ratchet.source.fetch.reader import ColumnarSource
+from ratchet.source.kept.source import KeptSource
+from ratchet.source.kept.writer import ChunkWriter
 from ratchet.source.letters import Letters
 from ratchet.source.port import Origin
 from ratchet.source.properties import check_for_spark, unfit_for_columnar
@@ -57,6 +60,9 @@ class Intake:
     has_transform: bool = False
     replay: SliceWork | None = None
     """The slice, if its records are compared with the result that it replaces."""
+    kept: KeptSource | None = None
+    """The kept records that are read instead of Kafka."""
+    keeps: bool = False
 
     @classmethod
     def of(
@@ -94,6 +100,8 @@ class Intake:
             cutoff=work.cutoff,
             exempt_key_fields=work.exempt_key_fields,
             replay=work if work.baseline else None,
+            kept=work.kept and KeptSource(work.ledger_url, work.kept, work.ranges),
+            keeps=work.keeps,
             routes={topic: route.for_work(work) for topic, route in (self.routes or {}).items()},
         )
 
@@ -122,10 +130,22 @@ class Intake:
                     yield from self._part(self.parts[number], tally)
                 tally.parts.add(number)
 
+    def keeping(
+        self, inputs: Iterator[pa.RecordBatch], tally: Tally, writer: Writer | None
+    ) -> Iterator[pa.RecordBatch]:
+        """Yield the `batches`. If the slice keeps its records, also store them in the writer's transaction."""
+        chunks = ChunkWriter(writer.keep) if writer and self.keeps else None
+        for batch in self.batches(inputs, tally):
+            if chunks:
+                chunks.write(batch)
+            yield batch
+        if chunks:
+            tally.kept = chunks.finish()
+
     def _part(self, ranges: Sequence[OffsetRange], tally: Tally) -> Iterator[pa.RecordBatch]:
         """Yield a part's records. Raises IncompleteRead if the reader stops before the end of a range."""
-        if self.letters is not None:
-            for batch in self.letters.read(ranges):
+        if stored := self.letters or self.kept:
+            for batch in stored.read(ranges):
                 tally.read(batch)
                 yield batch
             return
@@ -149,9 +169,9 @@ class Intake:
         numbers = partitions.to_numpy() // PER_TOPIC
         return pa.array(self.topics.names, pa.string()).take(pa.array(numbers))
 
-    def opened(self, inputs: Iterator[pa.RecordBatch], tally: Tally) -> Iterator[Opened]:
+    def opened(self, inputs: Iterator[pa.RecordBatch], tally: Tally, writer: Writer | None = None) -> Iterator[Opened]:
         """Yield a task's decoded rows and dead letters in batches, and count them in `tally`."""
-        for piece in self.decode(self.batches(inputs, tally), tally):
+        for piece in self.decode(self.keeping(inputs, tally, writer), tally):
             opened = reject_late(piece, self.cutoff)
             tally.opened(opened)
             yield opened

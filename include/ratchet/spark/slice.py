@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from functools import reduce
@@ -17,6 +17,7 @@ from ratchet.errors import IncompleteRead, RecordsLost, TopicChanged, UnknownTop
 from ratchet.formats.missing import nearest
 from ratchet.ledger import iam
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.manifest import Manifest
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote
 from ratchet.logs import get_logger
@@ -35,6 +36,7 @@ from ratchet.spark.cores import cores_of
 from ratchet.spark.decode import decode
 from ratchet.spark.failure import explained
 from ratchet.spark.intake import Intake, parts_of, spark_source_reason
+from ratchet.spark.keeping import keep
 from ratchet.spark.losses import report
 from ratchet.spark.losses.preview import tally_of
 from ratchet.spark.reader import read
@@ -60,8 +62,9 @@ _PLACE = [column.name for column in POSITION]
 def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: str, servers: Servers) -> Vote:
     """Process one slice and return its vote, which the caller casts.
 
-    1. Check that the topic is the planned one and still has the ranges; a release asks nothing of Kafka.
-    2. Read exactly the ranges, decode, transform and write, in the worker lane or in the DataFrame lane.
+    1. Check that the topic is the planned one and still has the ranges; dead letters and kept records need no Kafka.
+    2. Read exactly the ranges, decode, transform and write, in the worker lane or in the DataFrame lane. The latter
+       keeps records in a job of its own, and then reads those.
     3. Check the positions reached.
     4. Check the topic again: what was read is what was planned only if it did not change meanwhile.
 
@@ -69,8 +72,8 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
     LedgerUnreachable, and Refused with the transform's own reason; then nothing is voted.
     """
     ledger_url, work = iam.renewed(ledger_url), replace(work, ledger_url=iam.renewed(work.ledger_url))
-    clock = _Clock()
-    with Kafka(servers.kafka) as client:
+    clock, reading = _Clock(), work
+    with _kafka([work], servers) as client:
         # Step 1
         with clock.step("start"):
             _check_topic(spec, work, client)
@@ -83,15 +86,21 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
             if _is_to_be_read(work):
                 stagings = _stagings(spec, ledger_url, servers)
                 into = Into(ledger_url, work.token, work.ranges, work.relations, work.source, spec.private, stagings)
-                votes, tally = _run(spark, spec, work, into, servers, clock)
+                if work.keeps and kind_of(spec).only_spark:
+                    with clock.step("keep"):
+                        tally = keep(spec, *_intake(spark, spec, work, servers), into)
+                        _reached(spec, work, tally, client, servers)
+                    reading = replace(work, kept=Manifest(spec.name, work.token.txid, tally.kept), keeps=False)
+                votes, tally = _run(spark, spec, reading, into, servers, clock)
             is_measured = spec.adapts_sizes and sum(map(len, work.ranges)) >= MEASURE_FROM
             cores = cores_of(spark) if is_measured else None
         with clock.step("check"):
             # Step 3
-            reached = _reached(spec, work, tally, client, servers)
+            reached = _reached(spec, reading, tally, client, servers)
             # Step 4
             kept_tombstones = _check_topic(spec, work, client)
     report.check(work, tally.losses, tally.drift)
+    kept = reading.kept.contents if reading.kept else tally.kept
     return Vote(
         records=sum(tally.records.values()),
         ranges=work.ranges,
@@ -108,6 +117,7 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
         earliest=tally.earliest,
         latest=tally.latest,
         drift=tally.stored_drift,
+        kept=kept if work.keeps else None,
     )
 
 
@@ -127,7 +137,7 @@ def failing(
 def recompute(
     spark: SparkSession, spec: Pipeline, works: Sequence[SliceWork], servers: Servers
 ) -> dict[str, tuple[int, int]]:
-    """{sink: (rows, checksum)} that the slices of a transaction give now, read from Kafka and transformed once more.
+    """{sink: (rows, checksum)} that the slices of a transaction give now, read and transformed once more.
 
     Nothing is written. The delta of the same code over the same records is the same. Raises what `run_slice` raises.
     """
@@ -176,7 +186,7 @@ def _again(
 ) -> Iterator[dict[str, DataFrame]]:
     """{sink: what the slices of a transaction give it}, where they give anything; the topic is the planned one."""
     found: dict[str, list[DataFrame]] = {sink.name: [] for sink in sinks_of(spec)}
-    with Kafka(servers.kafka) as client:
+    with _kafka(works, servers) as client:
 
         def check() -> None:
             for work in works:
@@ -196,6 +206,11 @@ def _again(
                     found[name].append(rows)
             yield {name: reduce(DataFrame.unionByName, rows) for name, rows in found.items() if rows}
         check()
+
+
+def _kafka(works: Sequence[SliceWork], servers: Servers) -> AbstractContextManager[Kafka | None]:
+    """Open a client only if a slice reads Kafka."""
+    return Kafka(servers.kafka) if any(work.reads_kafka for work in works) else nullcontext()
 
 
 def _is_to_be_read(work: SliceWork) -> bool:
@@ -262,7 +277,7 @@ def _intake(
 
 def _instead(spec: Pipeline, work: SliceWork, servers: Servers) -> str | None:
     """Why Spark's Kafka source reads the slice; None where tasks read parts of it."""
-    return spark_source_reason(spec.source, servers.kafka) if work.releases is None else None
+    return spark_source_reason(spec.source, servers.kafka) if work.reads_kafka else None
 
 
 class _Clock:
@@ -288,12 +303,12 @@ def _transform(spec: Pipeline) -> str:
     return " or ".join(transforms) or str(Kind.NONE)
 
 
-def _check_topic(spec: Pipeline, work: SliceWork, client: Kafka) -> timedelta | None:
+def _check_topic(spec: Pipeline, work: SliceWork, client: Kafka | None) -> timedelta | None:
     """How long Kafka keeps tombstones of a topic that is compacted.
 
     Raises TopicChanged, RecordsLost, IncompleteRead, or what the client says of a topic that it does not find.
     """
-    if work.releases is not None or not _is_to_be_read(work):
+    if client is None or not work.reads_kafka or not _is_to_be_read(work):
         return None
     where, names = _where(spec, work), sorted({r.topic for r in work.ranges if len(r)})
     of = Subscription(tuple(names), compacted=spec.source.compacted)
@@ -340,7 +355,7 @@ def _check_topic(spec: Pipeline, work: SliceWork, client: Kafka) -> timedelta | 
     return offsets.kept_tombstones
 
 
-def _reached(spec: Pipeline, work: SliceWork, tally: Tally, client: Kafka, servers: Servers) -> dict[int, int]:
+def _reached(spec: Pipeline, work: SliceWork, tally: Tally, client: Kafka | None, servers: Servers) -> dict[int, int]:
     """{partition: position reached}; IncompleteRead where records were left out at the end of a range."""
     until: dict[int, int] = {}
     by_spark = _instead(spec, work, servers) is not None
@@ -352,7 +367,7 @@ def _reached(spec: Pipeline, work: SliceWork, tally: Tally, client: Kafka, serve
         position = r.until_offset if is_whole else max(r.from_offset, passed.get(r.partition, r.from_offset))
         if position < r.until_offset:
             rest = OffsetRange(r.topic, r.partition, position, r.until_offset)
-            if work.releases is not None:
+            if client is None or not work.reads_kafka:
                 raise IncompleteRead(f"{_where(spec, work)}: the job stopped before {rest}; the slice can be retried")
             left = client.committed_records_between(rest)
             if left:

@@ -12,6 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.envelope import Opened
+from ratchet.ledger.manifest import Contents
 from ratchet.source.timestamps import clamped
 from ratchet.spark.losses.report import Loss, combine_losses
 from ratchet.values.drift import Drift, combine
@@ -39,6 +40,7 @@ class Tally:
     """The minimum and maximum Kafka timestamp in microseconds, or nothing if there were no records."""
     drift: tuple[Drift, ...] = ()
     losses: tuple[Loss, ...] = ()
+    kept: Contents = field(default_factory=Contents)
 
     @property
     def stored_drift(self) -> tuple[dict[str, Any], ...]:
@@ -95,7 +97,7 @@ class Tally:
     def to_json(self) -> str:
         """Serialize the tally for the driver."""
         beside = {column: sorted(names) for column, names in self.beside.items()}
-        sets = {"found": sorted(self.found), "parts": sorted(self.parts), "beside": beside}
+        sets = {"found": sorted(self.found), "parts": sorted(self.parts), "beside": beside, "kept": self.kept.to_json()}
         return json.dumps({**vars(self), **sets, "drift": self.stored_drift, "losses": [*map(asdict, self.losses)]})
 
     @classmethod
@@ -109,6 +111,7 @@ class Tally:
             for partition, position in report["passed"].items():
                 total.passed[int(partition)] = max(total.passed.get(int(partition), 0), position)
             total.parts |= set(report["parts"])
+            total.kept += Contents.from_json(report["kept"])
             total.errors += report["errors"]
             total.good += report["good"]
             total._include(report["micros"])

@@ -65,7 +65,7 @@ class WriteTask:
         sinks = sinks_of(self.spec)
         by_name = {sink.name: sink for sink in sinks}
         with Writer(self.into, tag, sinks) as writer:
-            for opened in self.intake.opened(batches, tally):
+            for opened in self.intake.opened(batches, tally, writer):
                 if opened.rows.num_rows:
                     good = records(opened.rows, self.txn_time)
                     for name, rows in self.screen(good, transform(good), normalized=True).items():

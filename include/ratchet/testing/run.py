@@ -104,7 +104,7 @@ def run(
 
 def outputs_of(
     spec: Pipeline,
-    given: Sequence[object],
+    given: Sequence[object] | pa.RecordBatch,
     txn_time: datetime,
     spark: SparkSession | None,
     endpoints: Mapping[str, Endpoint],
@@ -117,8 +117,10 @@ def outputs_of(
 
     With `work`, rows are checked against the limits of its epoch.
     """
+    if not isinstance(given, pa.RecordBatch):
+        given = batch_of(given, offsets, (work.topics if work else _topics(spec)) if spec.routes else None)
     if spec.routes:
-        return _routed_outputs(spec, given, txn_time, endpoints, offsets, work, tally or Tally())
+        return _routed_outputs(spec, given, txn_time, endpoints, work, tally or Tally())
     key_required = any(sink.needs_key for sink in spec.sinks)
     envelope = Envelope(
         spec.source,
@@ -130,7 +132,7 @@ def outputs_of(
         deletions=spec.deletion_columns,
         repeat_value=needs_value_in_every_row(spec),
     )
-    opened = envelope.open(batch_of(given, offsets))
+    opened = envelope.open(given)
     if tally is not None:
         tally.opened(opened)
     opened = reject_late(opened, work.cutoff if work else cutoff)
@@ -159,10 +161,9 @@ def _topics(spec: Pipeline) -> Topics:
 
 def _routed_outputs(
     spec: Pipeline,
-    given: Sequence[object],
+    given: pa.RecordBatch,
     txn_time: datetime,
     endpoints: Mapping[str, Endpoint],
-    offsets: Sequence[int] | None,
     work: SliceWork | None,
     tally: Tally,
 ) -> dict[str, pa.Table]:
@@ -173,7 +174,7 @@ def _routed_outputs(
     screen = Screen(spec, limits, topics, work.ledger_url if work else "")
     intake = Intake.of(spec, topics, Servers({}, endpoints), None)
     tables: defaultdict[str, list[pa.Table]] = defaultdict(list)
-    for opened in intake.decode(iter([batch_of(given, offsets, topics)])):
+    for opened in intake.decode(iter([given])):
         tally.opened(opened)
         if opened.rows.num_rows:
             good = records(opened.rows, txn_time)

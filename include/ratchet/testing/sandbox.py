@@ -14,6 +14,7 @@ from typing import Any, Self
 from uuid import uuid4
 
 import psycopg
+import pyarrow as pa
 from psycopg import sql
 from psycopg.rows import dict_row
 from sqlalchemy import make_url
@@ -21,6 +22,7 @@ from sqlalchemy import make_url
 from ratchet.destinations.port import Destination, Owner, Reach
 from ratchet.errors import SettingsError
 from ratchet.extras import require
+from ratchet.ledger import kept
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import LineTopic, Topics, of_line
 from ratchet.ledger.work import Run, SliceWork, Tag, Vote
@@ -42,6 +44,7 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.writer import Into, Writer, vote_for
 from ratchet.source.letters import letters_of
 from ratchet.source.offsets import TopicOffsets
+from ratchet.spark.intake import Intake
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -129,7 +132,8 @@ class Sandbox:
     def replay(self, txid: int, records: Sequence[object] | None = None, *, accept_loss: bool = False) -> None:
         """Replay a transaction.
 
-        Other `records`, as many as it had, stand in for a corrected transform, and imply `accept_loss`.
+        Other `records`, as many as it had, stand in for a corrected transform, and imply `accept_loss`. They also
+        replace its kept records.
         """
         offsets, records = self._offsets.get(txid, []), None if records is None else _listed(records)
         if records is not None and offsets and len(records) != len(offsets):
@@ -141,6 +145,9 @@ class Sandbox:
         replay.ask(self._ledger, self.spec, txid, txid, "a test", _WHO, accept_loss=accept_loss or records is not None)
         for offset, record in zip(offsets, records or (), strict=False):
             self._records[offset] = record
+        if records is not None:
+            with self._ledger.begin() as conn:
+                kept.delete(conn, self.spec.name, txid)
         self._run_all()
 
     def release(self, txid: int, *, late: bool = False) -> None:
@@ -204,7 +211,14 @@ class Sandbox:
         self._partitions += [self._partition_of(record) for record in records]
         self._records += records
 
-    def _job(self, work: SliceWork) -> Vote:
+    def _read(self, work: SliceWork, tally: Tally, writer: Writer | None = None) -> pa.RecordBatch:
+        """Read a slice's records as a Spark task does."""
+        parts = (work.ranges,) if work.kept else None
+        inputs = pa.record_batch({"part": [0]}) if parts else self._fetch(work)
+        intake = Intake.of(self.spec, work.topics, Servers({}, self._endpoints), parts).for_work(work)
+        return pa.concat_batches([batch_of([]), *intake.keeping(iter([inputs]), tally, writer)])
+
+    def _fetch(self, work: SliceWork) -> pa.RecordBatch:
         offsets = sorted(
             at
             for r in work.ranges
@@ -215,20 +229,28 @@ class Sandbox:
         if letters := letters_of(work, self.url):
             offsets = [offset for batch in letters.read(work.ranges) for offset in batch["_offset"].to_pylist()]
         records = [self._records[offset] for offset in offsets]
-        batch = batch_of(records, offsets, work.topics if self.spec.routes else None)
-        check_losses(self.spec, work, batch, self._endpoints)
+        return batch_of(records, offsets, work.topics if self.spec.routes else None)
+
+    def _job(self, work: SliceWork) -> Vote:
         tally = Tally()
-        outputs = outputs_of(self.spec, records, work.txn_time, None, self._endpoints, offsets, work, tally)
         stagings, sinks = direct.stagings(self._ledger, self.spec, self._open), sinks_of(self.spec)
         into = Into(self.url, work.token, work.ranges, work.relations, work.source, self.spec.private, stagings)
         with Writer(into, Tag(0, 0), sinks) as writer:
+            batch = self._read(work, tally, writer)
+            check_losses(self.spec, work, batch, self._endpoints)
+            outputs = outputs_of(self.spec, batch, work.txn_time, None, self._endpoints, None, work, tally)
             for sink in sinks:
                 if sink.name in outputs:
                     writer.write(sink, outputs[sink.name])
             votes = {name: vote_for([done] if done.rows else []) for name, done in writer.finish().items()}
-        tally.read(batch)
-        vote = Vote(len(records), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, self.spec.code_hash, _WHO, {})
-        return replace(vote, earliest=tally.earliest, latest=tally.latest, drift=tally.stored_drift)
+        vote = Vote(len(batch), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, self.spec.code_hash, _WHO, {})
+        return replace(
+            vote,
+            earliest=tally.earliest,
+            latest=tally.latest,
+            drift=tally.stored_drift,
+            kept=tally.kept if work.keeps else None,
+        )
 
     def _topic(self, *_: object) -> TopicOffsets:
         """A record's offset is its number among the records of all topics, so each topic's offsets have gaps."""

@@ -110,7 +110,7 @@ def test_short_read_passes_only_if_no_records_follow():
         return _reached(spec, work, SimpleNamespace(passed={0: 7}), client, SimpleNamespace(kafka={}))
 
     spec = several.spec_of(name="t", reader="spark")
-    work = SimpleNamespace(token=SliceToken("line", 1, 1, 0, 1), ranges=[OffsetRange("t", 0, 0, 10)], releases=None)
+    work = SimpleNamespace(token=SliceToken("line", 1, 1, 0, 1), ranges=[OffsetRange("t", 0, 0, 10)], reads_kafka=True)
     assert positions(0) == {0: 10}
     with pytest.raises(IncompleteRead, match=r"t-0\[7,10\)"):
         positions(2)

@@ -10,32 +10,42 @@ from collections.abc import Iterator, Sequence
 from zlib import crc32
 
 import pyarrow as pa
+from psycopg.errors import DataCorrupted
 from sqlalchemy import Connection
 
 from ratchet.errors import KeptRecordsDamaged
 from ratchet.ledger import kept
-from ratchet.ledger.kept import Entry, Manifest
+from ratchet.ledger.manifest import Entry, Manifest
 from ratchet.ledger.work import OffsetRange, counted
 from ratchet.source.kept import codec
 
 
-def read(conn: Connection, manifest: Manifest, ranges: Sequence[OffsetRange] | None = None) -> Iterator[pa.RecordBatch]:
-    """Yield all records, or those in `ranges`, by partition and offset. They have `port.SCHEMA`, with `_source` 0."""
+def read(
+    conn: Connection,
+    manifest: Manifest,
+    ranges: Sequence[OffsetRange] | None = None,
+    part: Sequence[OffsetRange] | None = None,
+) -> Iterator[pa.RecordBatch]:
+    """Yield all records, or those in `ranges`, by partition and offset. They have `port.SCHEMA`, with `_source` 0.
+
+    Tasks that divide `ranges` each pass their `part`. A chunk belongs to the part in which it begins, so it is read
+    only once.
+    """
     if ranges is None:
         yield from (records for _, records in chunks(conn, manifest))
         return
     check_totals(conn, manifest)
-    wanted: dict[int, list[OffsetRange]] = {}
-    for r in sorted(filter(len, ranges)):
-        wanted.setdefault(r.partition, []).append(r)
-    for entry in kept.entries(conn, manifest, list(wanted)):
-        records = None
-        for r in wanted[entry.partition]:
-            if r.from_offset <= entry.last_offset and entry.first_offset < r.until_offset:
-                records = _records(conn, manifest, entry) if records is None else records
-                start, end = records.column("_offset").to_numpy().searchsorted([r.from_offset, r.until_offset])
-                if start < end:
-                    yield records.slice(start, end - start)
+    wanted, owned = _by_partition(ranges), _by_partition(ranges if part is None else part)
+    for entry in kept.entries(conn, manifest, list(owned)):
+        overlaps = [
+            (max(r.from_offset, entry.first_offset), r.until_offset)
+            for r in wanted[entry.partition]
+            if r.from_offset <= entry.last_offset and entry.first_offset < r.until_offset
+        ]
+        if overlaps and any(r.from_offset <= overlaps[0][0] < r.until_offset for r in owned[entry.partition]):
+            records = _records(conn, manifest, entry)
+            bounds = records.column("_offset").to_numpy().searchsorted(overlaps)
+            yield from (records.slice(start, end - start) for start, end in bounds if start < end)
 
 
 def chunks(conn: Connection, manifest: Manifest) -> Iterator[tuple[Entry, pa.RecordBatch]]:
@@ -63,8 +73,18 @@ def check_totals(conn: Connection, manifest: Manifest) -> None:
         raise _damaged(manifest, "the chunks do not match the manifest")
 
 
+def _by_partition(ranges: Sequence[OffsetRange]) -> dict[int, list[OffsetRange]]:
+    result: dict[int, list[OffsetRange]] = {}
+    for r in sorted(filter(len, ranges)):
+        result.setdefault(r.partition, []).append(r)
+    return result
+
+
 def _data(conn: Connection, manifest: Manifest, entry: Entry) -> bytes:
-    data = kept.read(conn, manifest, entry)
+    try:
+        data = kept.read(conn, manifest, entry)
+    except DataCorrupted as error:
+        raise _damaged(manifest, f"{_name(entry)} is unreadable: {error.diag.message_primary}") from error
     if data is None or crc32(data) != entry.checksum:
         raise _damaged(manifest, f"{_name(entry)} {'is missing' if data is None else 'has a wrong checksum'}")
     return data

@@ -12,7 +12,7 @@ import pyarrow as pa
 from sqlalchemy import Connection
 
 from ratchet.ledger import kept, writers
-from ratchet.ledger.kept import Chunk, Contents, Entry, Manifest
+from ratchet.ledger.manifest import Chunk, Contents, Entry, Manifest
 from ratchet.source.kept import codec, reader
 from ratchet.source.port import SCHEMA
 
