@@ -46,11 +46,12 @@ def after_additions(conn: Connection, spec: Pipeline, sinks: Sequence[str]) -> I
 
 
 def lookup_warning(spec: Pipeline) -> list[str]:
-    """Return the warning that precedes a replay if the transform has lookups."""
-    names = ", ".join(spec.lookups)
-    return (
-        [f"WARNING: a replay reads the current data of the lookups ({names}), which may have changed"] if names else []
-    )
+    """Return the warning that precedes a replay whose transform may read reference data."""
+    if names := ", ".join(spec.lookups):
+        return [f"WARNING: a replay reads the current data of the lookups ({names}), which may have changed"]
+    if spec.keep_records and spec.transform_modules:
+        return ["Only the records are kept, so any lookups in the transform may have changed since the load"]
+    return []
 
 
 def pruned_gaps(conn: Connection, spec: Pipeline, line: Line) -> Iterator[str]:
