@@ -11,6 +11,7 @@ from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.manifest import Contents, Manifest
 from ratchet.ledger.row_limits import UNCHECKED, RowLimits
 from ratchet.ledger.topics import Topics, of_kafka
+from ratchet.values.kept_schemas import KeptSchemas
 
 PART_OFFSETS = 250_000
 """The offsets that one Spark task reads. A second task for fewer would cost more than it saves."""
@@ -217,6 +218,8 @@ class Vote:
     """The schema drift of each topic, in its stored form."""
     kept: Contents | None = None
     """The chunks in which the slice kept its records, if it was asked to."""
+    schemas: Mapping[str, str] = field(default_factory=dict[str, str])
+    """The registry schemas that it fetched for kept records."""
 
 
 Relation = tuple[str, str]
@@ -256,6 +259,8 @@ class SliceWork:
     """The kept records to read instead of Kafka."""
     keeps: bool = False
     """Whether the job keeps the records that it reads from Kafka."""
+    schemas: KeptSchemas | None = None
+    """The registry schemas of kept records."""
 
     @property
     def reads_kafka(self) -> bool:

@@ -7,11 +7,13 @@ from collections.abc import Sequence
 from sqlalchemy import Connection, select
 
 from ratchet.errors import StageMismatch
-from ratchet.ledger import kept, writers
+from ratchet.ledger import kept, kept_schemas, writers
 from ratchet.ledger.manifest import Contents, Manifest
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import slices
 from ratchet.ledger.work import SliceToken, Vote, counted
+from ratchet.spec.pipeline import Pipeline
+from ratchet.values.kept_schemas import KeptSchemas
 
 _MISMATCH = "the stored chunks of its kept records do not match the vote"
 
@@ -21,6 +23,13 @@ def manifest_to_read(conn: Connection, row: Transaction) -> Manifest | None:
     if row.releases is not None or (row.is_unfinished and not row.revision):
         return None
     return kept.manifest(conn, row.pipeline, row.txid)
+
+
+def schemas_to_use(conn: Connection, spec: Pipeline, row: Transaction, *, keeps: bool) -> KeptSchemas | None:
+    """Return the registry schemas of a transaction whose records are kept, or are about to be."""
+    if spec.source.connections and (keeps or kept.manifest(conn, row.pipeline, row.txid)):
+        return KeptSchemas(kept_schemas.read(conn, row.pipeline, row.txid, row.epoch), keeps)
+    return None
 
 
 def vote_fault(conn: Connection, token: SliceToken, vote: Vote) -> str | None:

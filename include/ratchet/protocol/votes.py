@@ -13,7 +13,7 @@ from sqlalchemy import Connection, func, select, update
 from sqlalchemy.exc import ProgrammingError
 
 from ratchet.errors import Fenced, NotRevisable, OtherCode, Refused
-from ratchet.ledger import history, letters, topic_rows, writers
+from ratchet.ledger import history, kept_schemas, letters, topic_rows, writers
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.fence import check_try, read_slice
 from ratchet.ledger.row_limits import RowLimits
@@ -159,6 +159,7 @@ def cast_vote(ledger: Ledger, spec: Pipeline, token: SliceToken, vote: Vote) -> 
         elif not (late := tombstones.overdue(conn, spec, row, vote.kept_tombstones)):
             # Step 3: the vote, only for the try that is still the highest.
             _write_vote(conn, row, token, vote)
+            kept_schemas.store(conn, row, vote.schemas)
             # Step 4: the last one prepares the transaction.
             prepared = prepare_if_complete(conn, spec, row)
             if prepared is None or prepared.row.state == State.PREPARED:
@@ -244,6 +245,7 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
     # All slices of an epoch follow the rules with which it began.
     is_strict = row.state == State.OPEN and row.decoder_version == key_exemptions.STRICT_DECODER
     manifest = keeping.manifest_to_read(conn, row)
+    keeps = spec.keep_records is not None and row.state == State.OPEN and row.releases is None and manifest is None
     return SliceWork(
         token=SliceToken(
             row.pipeline, row.txid, row.epoch, current.slice, current.try_number, row.revision, current.nonce
@@ -262,7 +264,8 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
         ledger_url=conn.engine.url.render_as_string(hide_password=False),
         baseline=code_versions.baseline(conn, spec, row.txid, current.slice) if is_checked else None,
         kept=manifest,
-        keeps=spec.keep_records is not None and row.state == State.OPEN and row.releases is None and manifest is None,
+        keeps=keeps,
+        schemas=keeping.schemas_to_use(conn, spec, row, keeps=keeps),
     )
 
 

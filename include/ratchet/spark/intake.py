@@ -23,6 +23,7 @@ from ratchet.source.kept.writer import ChunkWriter
 from ratchet.source.letters import Letters
 from ratchet.source.port import Origin
 from ratchet.source.properties import check_for_spark, unfit_for_columnar
+from ratchet.spark.kept_schemas import with_kept_schemas
 from ratchet.spark.late import reject_late
 from ratchet.spark.losses.comparison import Comparison
 from ratchet.spark.losses.stored import DeadLetters
@@ -63,6 +64,8 @@ class Intake:
     kept: KeptSource | None = None
     """The kept records that are read instead of Kafka."""
     keeps: bool = False
+    with_schemas: SliceWork | None = None
+    """The slice, if it has kept registry schemas."""
 
     @classmethod
     def of(
@@ -102,6 +105,7 @@ class Intake:
             replay=work if work.baseline else None,
             kept=work.kept and KeptSource(work.ledger_url, work.kept, work.ranges),
             keeps=work.keeps,
+            with_schemas=work if work.schemas else None,
             routes={topic: route.for_work(work) for topic, route in (self.routes or {}).items()},
         )
 
@@ -180,10 +184,12 @@ class Intake:
         """Decode batches, and add a replay's losses to `tally`. With routes, each result has only one topic."""
         routes, tally = self.routes, tally or Tally()
         dead_letters = self.replay and DeadLetters(self.replay)
+        endpoints, find_schemas = with_kept_schemas(self.with_schemas, self.servers.endpoints, tally)
 
         @cache
         def decoders(topic: str) -> tuple[Envelope, Comparison | None]:
             intake = replace(routes[topic], was_committed=self.was_committed) if routes else self
+            intake = replace(intake, servers=replace(self.servers, endpoints=endpoints))
             return intake._envelope(), intake._comparison(dead_letters) if dead_letters else None
 
         for batch in batches:
@@ -196,6 +202,7 @@ class Intake:
                     if comparison:
                         tally.lost(comparison.losses(records, piece))
                     yield piece
+            find_schemas(batch)
 
     def _comparison(self, dead_letters: DeadLetters) -> Comparison:
         def envelope(topic: Topic) -> Envelope:

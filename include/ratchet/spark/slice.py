@@ -22,6 +22,7 @@ from ratchet.ledger.topics import titled
 from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote
 from ratchet.logs import get_logger
 from ratchet.protocol import direct
+from ratchet.protocol.eligibility import retention_advice
 from ratchet.protocol.sizing import MEASURE_FROM
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.port import Sink
@@ -118,6 +119,7 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
         latest=tally.latest,
         drift=tally.stored_drift,
         kept=kept if work.keeps else None,
+        schemas=tally.schemas,
     )
 
 
@@ -334,10 +336,9 @@ def _check_topic(spec: Pipeline, work: SliceWork, client: Kafka | None) -> timed
             effect = (
                 "so they cannot be read again" if work.was_committed else "which were planned and not yet committed"
             )
-            raise RecordsLost(
-                f"{where}: retention has deleted {gone}, {effect}. Increase the topic's retention.ms to prevent "
-                "further losses."
-            )
+            remedy = "Increase the topic's retention.ms to prevent further losses"
+            remedy = retention_advice(spec) if work.was_committed else remedy
+            raise RecordsLost(f"{where}: retention has deleted {gone}, {effect}. {remedy}.")
         # Spark would wait for two minutes for what is not there, and read what has come in its place.
         same = offsets.same(r.partition, r.until_offset)
         if len(r) and same < r.until_offset:

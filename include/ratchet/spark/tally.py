@@ -16,6 +16,7 @@ from ratchet.ledger.manifest import Contents
 from ratchet.source.timestamps import clamped
 from ratchet.spark.losses.report import Loss, combine_losses
 from ratchet.values.drift import Drift, combine
+from ratchet.values.kept_schemas import additions
 
 _MAX_SIBLINGS = 40
 """The number of sibling field names to keep as suggestions for a missing field."""
@@ -41,6 +42,7 @@ class Tally:
     drift: tuple[Drift, ...] = ()
     losses: tuple[Loss, ...] = ()
     kept: Contents = field(default_factory=Contents)
+    schemas: dict[str, str] = field(default_factory=dict[str, str])
 
     @property
     def stored_drift(self) -> tuple[dict[str, Any], ...]:
@@ -112,6 +114,7 @@ class Tally:
                 total.passed[int(partition)] = max(total.passed.get(int(partition), 0), position)
             total.parts |= set(report["parts"])
             total.kept += Contents.from_json(report["kept"])
+            total.schemas |= additions(total.schemas, report["schemas"])
             total.errors += report["errors"]
             total.good += report["good"]
             total._include(report["micros"])

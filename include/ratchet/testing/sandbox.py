@@ -45,6 +45,7 @@ from ratchet.sinks.writer import Into, Writer, vote_for
 from ratchet.source.letters import letters_of
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spark.intake import Intake
+from ratchet.spark.kept_schemas import with_kept_schemas
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -238,7 +239,9 @@ class Sandbox:
         with Writer(into, Tag(0, 0), sinks) as writer:
             batch = self._read(work, tally, writer)
             check_losses(self.spec, work, batch, self._endpoints)
-            outputs = outputs_of(self.spec, batch, work.txn_time, None, self._endpoints, None, work, tally)
+            endpoints, find_schemas = with_kept_schemas(work, self._endpoints, tally)
+            outputs = outputs_of(self.spec, batch, work.txn_time, None, endpoints, None, work, tally)
+            find_schemas(batch)
             for sink in sinks:
                 if sink.name in outputs:
                     writer.write(sink, outputs[sink.name])
@@ -250,6 +253,7 @@ class Sandbox:
             latest=tally.latest,
             drift=tally.stored_drift,
             kept=tally.kept if work.keeps else None,
+            schemas=tally.schemas,
         )
 
     def _topic(self, *_: object) -> TopicOffsets:

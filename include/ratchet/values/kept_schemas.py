@@ -8,8 +8,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from dataclasses import dataclass
 
 from ratchet.errors import IncompleteRead
+
+
+@dataclass(frozen=True)
+class KeptSchemas:
+    """A transaction's answers. `is_new` is true in the epoch that first keeps its records."""
+
+    answers: Mapping[str, str]
+    is_new: bool
 
 
 def missing(error: str) -> str:

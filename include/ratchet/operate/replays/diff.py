@@ -9,13 +9,13 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DataError
 
 from ratchet.errors import (
+    GONE,
     BadRow,
     IllegalMove,
+    KeptRecordsDamaged,
     NotRevisable,
-    RecordsLost,
     Refused,
     ReplayLoss,
-    TopicChanged,
     TransformError,
 )
 from ratchet.ledger.connection import Ledger, be_patient
@@ -101,7 +101,7 @@ def differences(
             yield _compare_transaction(ledger, spec, reprocess, txid, accept_loss)
         except NotRevisable as error:
             yield txid, str(error)
-        except (BadRow, RecordsLost, Refused, ReplayLoss, TopicChanged, TransformError) as error:
+        except (*GONE, BadRow, KeptRecordsDamaged, Refused, ReplayLoss, TransformError) as error:
             yield Difference(txid, (), str(error))
         except DataError as error:
             yield Difference(txid, (), first_line(error, spec))
