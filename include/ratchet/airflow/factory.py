@@ -168,10 +168,18 @@ def describe(spec: Pipeline) -> str:
         "",
         "### Replay",
         "Create a Backfill that reprocesses all runs, trigger a run with **Replay from**, or clear a whole run. The "
-        "current code processes the same records, and replaces each transaction's rows atomically. This works for "
-        f"{_days(spec.keep_deltas)} after the commit.",
+        "current code processes the same records, and replaces each transaction's rows atomically. "
+        + _replay_limit(spec),
     ]
     return "\n".join(lines)
+
+
+def _replay_limit(spec: Pipeline) -> str:
+    if spec.keep_records == "forever":
+        return "The ledger keeps the records for this without a time limit."
+    if spec.keep_records:
+        return f"The ledger keeps the records for this for {_days(spec.keep_records)} after the commit."
+    return f"This works for {_days(spec.keep_deltas)} after the commit, if Kafka still has the records."
 
 
 def _sizes(spec: Pipeline) -> str:

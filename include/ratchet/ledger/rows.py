@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import datetime, timedelta
 from typing import Any, Self
@@ -80,8 +80,14 @@ class Line(_Row):
     cutoff: Cutoff | None = field(default=None, kw_only=True)
     key_exemption: Mapping[str, Any] | None = field(default=None, kw_only=True)
     sinks: Mapping[str, Any] = field(default_factory=dict[str, Any], kw_only=True)
+    compacted_tables: Sequence[str] | None = field(default=None, kw_only=True)
     head: int
     """Of the pipeline's row in `heads`; the other fields are those of its row in `pipelines`."""
+
+    def compacted_in(self, tables: Iterable[tuple[str, str]]) -> int:
+        """Return the last txid that is pruned, or compacted in one of these keyed sinks. A newer sink has no base."""
+        merged = self.compacted_tables
+        return self.compacted if any(merged is None or ".".join(each) in merged for each in tables) else self.pruned
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:

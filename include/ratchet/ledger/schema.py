@@ -74,6 +74,7 @@ pipelines = Table(
         server_default="{}",
         comment="{sink: null while commits write it, otherwise the txid ranges that it has or that its gaps cover}",
     ),
+    Column("compacted_tables", ARRAY(Text), comment="the sinks that `compacted` applies to; null for all"),
     CheckConstraint("num_nulls(paused_behind, paused_by, paused_why, paused_at) in (0, 4)", name="a_pause_is_whole"),
     CheckConstraint(
         "0 <= pruned and pruned <= merged and merged <= compacted and compacted <= last_txid", name="base_within_line"
@@ -388,6 +389,18 @@ kept_chunks = Table(
     Column("checksum", BigInteger, nullable=False, comment="the CRC-32 of data"),
     Column("data", LargeBinary, nullable=False),
     comment="compressed input records",
+)
+
+kept_copies = Table(
+    "kept_copies",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("settings", Text, nullable=False, comment="the parts of the spec that decide what is copied"),
+    Column("examined", BigInteger, nullable=False, comment="nothing is left to copy up to this txid"),
+    Column("partial", JSONB(none_as_null=True), comment="the transaction that is partly copied"),
+    Column("skipped", JSONB, nullable=False, comment="{reason: txid ranges}"),
+    Column("error", Text, comment="why the last attempt failed"),
+    comment="the progress of copying committed records from Kafka",
 )
 
 kept_schemas = Table(

@@ -13,6 +13,7 @@ from ratchet.ledger.schema import heads, pipelines
 from ratchet.ledger.states import UNFINISHED
 from ratchet.protocol import due
 from ratchet.sinks.lookup import sinks_of
+from ratchet.spec.durations import capped
 from ratchet.spec.pipeline import Pipeline
 
 # A committing task holds the row lock. Skipping that row is harmless, because a commit is brief.
@@ -66,6 +67,7 @@ _DUE = text("""
             select from ratchet.transactions t
             where t.pipeline = p.pipeline and t.txid = p.compacted + 1 and t.txid <= h.txid and t.revision = 0
             and coalesce(t.committed_at, t.opened_at) <= clock_timestamp() - make_interval(secs => asked.keep)
+            and not exists (select from ratchet.kept_manifests m where m.pipeline = p.pipeline and m.txid <= t.txid)
         )
     )
 """)
@@ -150,7 +152,7 @@ def needing_maintenance(conn: Connection, specs: Sequence[Pipeline]) -> set[str]
     parameters: dict[str, Any] = {
         "names": [spec.name for spec in specs],
         "leases": [spec.lease_seconds for spec in specs],
-        "keeps": [spec.keep_deltas.total_seconds() if is_compacted(spec) else None for spec in specs],
+        "keeps": [capped(spec.keep_deltas).total_seconds() if is_compacted(spec) else None for spec in specs],
         "unfinished": list(UNFINISHED),
     }
     # Only a two-phase sink's own class knows whether it has attempts to abort, which may hold locks.
@@ -166,7 +168,7 @@ def _with_expiring_rows(conn: Connection, specs: Sequence[Pipeline]) -> Iterable
     if not expiring:
         return []
     names, schemas, tables, ages = zip(*expiring, strict=True)
-    seconds = [age.total_seconds() for age in ages]
+    seconds = [capped(age).total_seconds() for age in ages]
     return conn.execute(
         _EXPIRING, {"names": [*names], "schemas": [*schemas], "tables": [*tables], "ages": seconds}
     ).scalars()

@@ -31,6 +31,7 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "chunks": ("SELECT", "INSERT", "DELETE"),
     "kept_chunks": ("SELECT", "INSERT", "DELETE"),
     "kept_manifests": ("SELECT", "INSERT", "UPDATE", "DELETE"),
+    "kept_copies": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "kept_schemas": ("SELECT", "INSERT"),
     "kept_schema_ids": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "heads": ("SELECT", "INSERT", "UPDATE"),

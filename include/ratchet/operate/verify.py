@@ -239,7 +239,7 @@ def _committed(
             erased = erasures.sums_by_txid(conn, spec.name, sink.table, first, last)
             for one in voted(conn, spec.name, sink, first, last):
                 is_there = one.txid > gone and one.txid not in erased
-                if is_there and (one.txid > line.compacted or not sink.is_compacted):
+                if is_there and (one.txid > line.compacted_in([sink.table]) or not sink.is_compacted):
                     kept[one.txid][sink.name] = sink.contents(conn, one)
         return [(of, work_as_committed(conn, spec, of), kept[txid]) for txid, of in parts.items()]
 
@@ -316,7 +316,7 @@ def _sink(conn: Connection, sink: Sink, line: Line, since: int, keys_since: int,
     for first in range(since, line.head + 1, _STRETCH) or [since]:
         # None is visible where `since` is above the head.
         last = max(first - 1, min(first + _STRETCH - 1, line.head))
-        of = Stretch(line.pipeline, first, last, line.compacted, say)
+        of = Stretch(line.pipeline, first, last, line.compacted_in([sink.table]), say)
         parts.append(sink.verify(conn, of, voted(conn, line.pipeline, sink, first, of.last)))
     faults = tuple(fault for part in parts for fault in part.faults)
     unchecked = tuple(dict.fromkeys(note for part in parts for note in part.unchecked))

@@ -10,14 +10,16 @@ from sqlalchemy import Connection, func, select, update
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line
-from ratchet.ledger.schema import pipelines, prunes, transactions
+from ratchet.ledger.schema import pipelines, prunes, targets, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, lock_rows
 from ratchet.ledger.work import counted
+from ratchet.protocol.kept_horizon import unheld_until
 from ratchet.sinks import exchanged
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import validation
+from ratchet.spec.durations import capped
 from ratchet.spec.pipeline import Pipeline
 
 STEP_RECORDS = 1_000_000
@@ -51,8 +53,14 @@ def compact(ledger: Ledger, spec: Pipeline) -> str | None:
         until = line.compacted
         if not steps.behind(conn, line):
             # Which keys a step has touched a destination that has still to get it is told by its delta.
-            until = max(until, old_until(conn, line, line.compacted, spec.keep_deltas))
-        conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(compacted=until))
+            until = max(until, old_until(conn, line, line.compacted, spec.keep_deltas, unheld_until(conn, spec, line)))
+        if until > line.compacted:
+            owned = select(targets.c.schema + "." + targets.c.name).where(targets.c.pipeline == spec.name)
+            values = {"compacted": until, "compacted_tables": sorted(conn.scalars(owned))}
+            conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(values))
+        else:
+            # An interrupted merge does not extend to the sinks that were added since.
+            keyed = [sink for sink in keyed if line.compacted_in([sink.table]) == until]
     # Step 2
     merged, fewer, started = line.merged, 0, time.monotonic()
     while merged < until:
@@ -102,7 +110,7 @@ def old_until(conn: Connection, line: Line, after: int, age: timedelta, limit: i
     """
     c, p = transactions.c, prunes.c
     limit = line.head if limit is None else limit
-    since = func.clock_timestamp() - age
+    since = func.clock_timestamp() - capped(age)
     left = select(c.txid).where(
         c.pipeline == line.pipeline,
         c.revision == 0,

@@ -18,6 +18,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished, read_transaction
 from ratchet.protocol import fills, offline, repair, tombstones
 from ratchet.protocol.applied import are_applied, newest_whole
+from ratchet.protocol.kept_horizon import merged_until
 from ratchet.protocol.offsets.topics import first_txids
 from ratchet.protocol.plan import cut_of, read_ranges
 from ratchet.protocol.prepare import COMPACTED_AWAY
@@ -115,6 +116,10 @@ class Eligibility:
         refusals = self.refusals(txids, allow_repairs=False)
         return self._failed(txids, accept_loss=accept_loss) | {txid: each.reason for txid, each in refusals.items()}
 
+    def retired(self, txids: Sequence[int]) -> dict[int, Refusal]:
+        """Return the transactions that retention or an erasure bars from replays, wherever their records are."""
+        return self._first(txids, self._outside_history, self._erased)
+
     def _failed(self, txids: Sequence[int], *, accept_loss: bool) -> dict[int, Reason]:
         c, reasons = transactions.c, dict[int, Reason]()
         given_up = is_unfinished(), is_newest(), c.revision > 0, c.halted_at.is_not(None), c.releases.is_(None)
@@ -203,7 +208,7 @@ class Eligibility:
             raise NotRevisable(f"{self.spec.name}: {refusals[min(refusals)].message}")
 
     def _outside_history(self, txids: Sequence[int]) -> _Findings:
-        line, expired = self.line, self._expired(txids)
+        line, expired, merged = self.line, self._expired(txids), merged_until(self.spec, self.line)
         for txid in txids:
             if txid > line.head:
                 reason = Reason.UNCOMMITTED
@@ -213,7 +218,7 @@ class Eligibility:
                 )
             elif txid <= line.pruned:
                 reason, problem = Reason.PRUNED, f"was pruned from the ledger, so it cannot be replayed; {_REMAINS}"
-            elif txid <= line.compacted:
+            elif txid <= merged:
                 reason = Reason.MERGED
                 problem = (
                     f"is older than the spec's keep_deltas: the deltas up to {line.compacted} were compacted, so it "

@@ -6,8 +6,9 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Annotated, Any, ClassVar, cast
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_validator
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
+from ratchet.spec.durations import capped
 from ratchet.spec.reference import References
 
 _ORDER = "the ledger controls ordering and admission. Remove this argument"
@@ -72,10 +73,10 @@ class TaskArguments(_Passed, frozen=True):
 
     owner: str = "ratchet"
     retries: Annotated[int, Field(ge=0)] = 2
-    retry_delay: Annotated[timedelta, Field(ge=timedelta(0))] = timedelta(seconds=5)
+    retry_delay: Annotated[timedelta, Field(ge=timedelta(0)), AfterValidator(capped)] = timedelta(seconds=5)
     retry_exponential_backoff: Annotated[float, Field(ge=0)] = 0
-    max_retry_delay: Annotated[timedelta, Field(gt=timedelta(0))] | None = None
-    execution_timeout: Annotated[timedelta, Field(gt=timedelta(0))] | None = None
+    max_retry_delay: Annotated[timedelta, Field(gt=timedelta(0)), AfterValidator(capped)] | None = None
+    execution_timeout: Annotated[timedelta, Field(gt=timedelta(0)), AfterValidator(capped)] | None = None
     pool: str | None = None
     pool_slots: Annotated[int, Field(ge=1)] = 1
     priority_weight: int = 1
@@ -124,7 +125,7 @@ class DagArguments(_Passed, frozen=True):
     rerun_with_latest_version: bool | None = None
     max_active_tasks: Annotated[int, Field(ge=1)] | None = None
     max_consecutive_failed_dag_runs: Annotated[int, Field(ge=0)] | None = None
-    dagrun_timeout: Annotated[timedelta, Field(gt=timedelta(0))] | None = None
+    dagrun_timeout: Annotated[timedelta, Field(gt=timedelta(0)), AfterValidator(capped)] | None = None
     deadline: References = ()
     on_failure_callback: References = ()
     on_success_callback: References = ()

@@ -9,13 +9,14 @@ from datetime import timedelta
 from typing import Annotated, Any, Literal, cast
 from zoneinfo import ZoneInfo
 
-from pydantic import Field, InstanceOf, SerializeAsAny, ValidationInfo, field_validator, model_validator
+from pydantic import AfterValidator, Field, InstanceOf, SerializeAsAny, ValidationInfo, field_validator, model_validator
 
 from ratchet.errors import SpecError
 from ratchet.spec import code, hashing
 from ratchet.spec.committer import Committer
 from ratchet.spec.dag import DagArguments
 from ratchet.spec.declaration import Declaration
+from ratchet.spec.durations import capped_seconds
 from ratchet.spec.event_time import EventColumn, event_time_problems
 from ratchet.spec.parts import Arrivals, DeclaredGate, DeclaredSink
 from ratchet.spec.periods import Periods
@@ -62,9 +63,9 @@ class Pipeline(Declaration, frozen=True):
     nor `max_records` is set, it is derived from the backlog."""
     max_in_flight: Annotated[int, Field(ge=1, le=32)] = 4
     """How many transactions may be unfinished at once."""
-    lease_seconds: Annotated[int, Field(ge=5)] = 60
+    lease_seconds: Annotated[int, Field(ge=5), AfterValidator(capped_seconds)] = 60
     """How long a run may be silent before another one asks Airflow whether it still lives."""
-    timeout_seconds: Annotated[int, Field(ge=1)] | None = None
+    timeout_seconds: Annotated[int, Field(ge=1), AfterValidator(capped_seconds)] | None = None
     """How long an epoch may stay unprepared before it is aborted; without it there is no limit."""
     max_failures: Annotated[int, Field(ge=1)] = 3
     """After so many failed claims of one transaction, outages not counted, the line halts."""

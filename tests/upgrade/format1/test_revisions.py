@@ -49,6 +49,7 @@ FROZEN = {
     "0017_kept_records.py": "5006586bfa483a34adb9ab5dcc5ea7e99a8813b18729e0b36dcf6a829c352c85",
     "0018_kept_schemas.py": "375ea7988141bb13fcab01179e981ea918cd79ad98b5a80d392784e0ac585812",
     "0019_event_ranges.py": "ac62997e8a042383864b289ef4376fc43a63a0af30c2bb50401fe8984cd53aba",
+    "0020_kept_copies.py": "a33d05257a0443a0cf04cb0f4fd334bfc871d71700d7c732be5730acee12909c",
 }
 EXTRA_REVISION = f"""
 from alembic import op

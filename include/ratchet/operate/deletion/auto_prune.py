@@ -38,6 +38,7 @@ _DUE = text("""
         where t.pipeline = p.pipeline and t.revision = 0 and t.txid <= h.txid - :kept
         and t.txid = p.pruned + case when latest.at > now() - cast(:interval as interval) then :batch else 1 end
         and coalesce(t.committed_at, t.opened_at) <= clock_timestamp() - spec.age
+        and not exists (select from ratchet.kept_manifests m where m.pipeline = p.pipeline and m.txid <= t.txid)
     )
 """)
 
@@ -81,7 +82,8 @@ def prune_step(ledger: Ledger, spec: Pipeline) -> list[str]:
             if until < line.pruned + (prune.BATCH if is_recent else 1):
                 return [
                     f"{spec.name}: pruning waits for transaction {max(until, line.pruned) + 1}, which is not "
-                    "compacted, has Append rows that are yet to expire, or has unfinished or undelivered work"
+                    "compacted, has Append rows that are yet to expire, has kept records or awaits their copy, or has "
+                    "unfinished or undelivered work"
                 ]
             warnings = _unrecovered(conn, spec.name, line.pruned + 1, until)
     result = prune.prune(ledger, spec, "older than keep_history", "maintenance", batches=MAX_BATCHES)

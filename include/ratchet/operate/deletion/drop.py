@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from sqlalchemy import Connection, delete, exists, func, insert, select
 
 from ratchet.errors import IllegalMove
-from ratchet.ledger import history, steps
+from ratchet.ledger import history, kept, kept_copies, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import (
@@ -87,6 +87,7 @@ def drop(
 
 
 def _drop(conn: Connection, pipeline: str, reason: str, who: str, *, dry_run: bool) -> Dropped:
+    kept_copies.lock(conn, pipeline)
     lock_rows(conn, pipeline)
     line = lock_pipeline(conn, pipeline)
     check_owner(conn, "can drop a pipeline and its tables")
@@ -150,6 +151,8 @@ def _warnings(conn: Connection, line: Line) -> Iterator[str]:
                 f"{each.destination} was not inspected, and ratchet will no longer clean it up. Delete any staged "
                 "files or, for a TwoPhase sink, abort this pipeline's attempts in pending()."
             )
+    if totals := kept.totals(conn, [line.pipeline]).get(line.pipeline):
+        yield f"The drop includes {counted(totals.records, 'kept record')}, which Kafka may no longer have."
     if line.cutoff:
         yield "The closed periods are forgotten, so a new pipeline loads their late records and closes them again."
     if erasures.affected_txids(conn, line.pipeline, 1, line.head):

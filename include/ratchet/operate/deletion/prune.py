@@ -55,6 +55,7 @@ from ratchet.operate.attention import is_compacted
 from ratchet.operate.roles import check_owner
 from ratchet.protocol import claims, time_ranges
 from ratchet.protocol.compact import old_until
+from ratchet.protocol.kept_horizon import unheld_until
 from ratchet.sinks import retention
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
@@ -173,7 +174,7 @@ def _start_prune(conn: Connection, spec: Pipeline, reason: str, who: str, batche
         raise IllegalMove(
             f"{spec.name}: no transaction after {line.pruned} can be pruned, so nothing was changed. A transaction is "
             f"kept while it is newer than {setting}, is not compacted, is among the newest {KEPT:,}, has Append "
-            "rows that are yet to expire, or has unfinished or undelivered work."
+            "rows that are yet to expire, has kept records or awaits their copy, or has unfinished or undelivered work."
         )
     values = {"pruned": until}
     if not is_compacted(spec):
@@ -209,12 +210,13 @@ def last_prunable(conn: Connection, spec: Pipeline, line: Line, batches: int | N
     c = transactions.c
     in_pipeline = c.pipeline == spec.name
     until = min(line.head - KEPT, line.head if batches is None else line.pruned + batches * BATCH)
+    until = min(until, unheld_until(conn, spec, line))
     if is_compacted(spec):
         until = min(until, line.merged)
     if spec.keep_history is not None:
         until = old_until(conn, line, line.pruned, spec.keep_history, until)
     elif not is_compacted(spec):
-        until = old_until(conn, line, line.compacted, spec.keep_deltas, until)
+        until = old_until(conn, line, line.pruned, spec.keep_deltas, until)
     committed = (
         select(c.txid).where(in_pipeline, c.revision == 0, c.state == State.COMMITTED).order_by(c.txid.desc()).limit(1)
     )

@@ -127,7 +127,8 @@ def _change(conn: Connection, step: StepRow, sink: Sink, destination: Destinatio
 
 def _puts(conn: Connection, target: DestinationRow, sink: Sink, line: Line, after: int, last: StepRow) -> Puts:
     commits = _keyed_commits(conn, target.pipeline, sink, after, last.step)
-    lost = min((commit.txid for commit in commits if commit.txid <= line.compacted), default=None)
+    compacted = line.compacted_in([sink.table])
+    lost = min((commit.txid for commit in commits if commit.txid <= compacted), default=None)
     if lost is not None:
         raise StageMismatch(
             f"{target.pipeline}: {target.destination} is at commit sequence number {after} of {last.step}, but the "
