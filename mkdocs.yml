@@ -62,6 +62,7 @@ nav:
       - guides/direct-writes.md
       - guides/participants.md
       - guides/bad-rows.md
+      - guides/event-time.md
       - guides/periods.md
       - guides/schema-changes.md
       - guides/querying.md

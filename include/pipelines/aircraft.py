@@ -13,6 +13,7 @@ PIPELINE = Pipeline(
     sinks=[Upsert("aircraft", key="tailnum string", columns=COLUMNS)],
     on_bad_row="dead_letter",
     runs=Arrivals(min_interval=timedelta(seconds=5)),  # Short for the demo; use a minute in production.
+    keep_records="forever",
     max_records=2_000,
     slice_records=1_000,
     max_in_flight=2,

@@ -39,8 +39,9 @@ PIPELINE = Pipeline(
     ],
     on_bad_row="dead_letter",
     runs=Arrivals(min_interval=timedelta(seconds=5)),  # Short for the demo; use a minute in production.
-    max_records=50_000,
-    slice_records=25_000,
+    keep_records="forever",
+    event_time="time_hour",
+    timezone="America/New_York",
     max_in_flight=4,
     tags=["demo"],
 )

@@ -50,7 +50,7 @@ def test_a_run_that_stopped_on_the_way_is_completed_without_doubles(kafka_proper
     publish(kafka_properties, planes, done, 0, Event(), counted.append)
     assert sum(counted) == len(planes) - sum(done.values())
     publish(kafka_properties, planes, make_topic(client, planes), 0, Event(), counted.append)
-    assert held(kafka_properties, planes) == Counter(map(tuple, planes.messages({})))
+    assert held(kafka_properties, planes) == Counter(message[:4] for message in planes.messages({}))
 
 
 def test_records_of_somebody_else_are_noticed(kafka_properties, client, planes):

@@ -130,7 +130,7 @@ def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None
     from ratchet.operate.replays.time_scan import scan
     from ratchet.operate.runs.outcome import preview
 
-    scan(runner.ledger, spec, kafka, period, log.info)
+    scan(runner.ledger, spec, kafka, period, log.info, connections.format_endpoints)
     request = runner.plan_period(period, requested_at(context), load=dates is None)
     with runner.ledger.snapshot() as conn:
         lines = preview(conn, spec, request)

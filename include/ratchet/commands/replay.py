@@ -14,6 +14,7 @@ from ratchet.commands.context import (
     NAME,
     REASON,
     check_order,
+    format_endpoints,
     kafka_properties,
     ledger_of_environment,
     print_done,
@@ -73,7 +74,8 @@ def replay(
     ] = False,
     as_json: Annotated[bool, JSON] = False,
     from_time: Annotated[
-        str | None, typer.Option(help="The start of a period of Kafka timestamps, such as 2026-03-02 or yesterday.")
+        str | None,
+        typer.Option(help="The start of a period by event_time or Kafka timestamp, such as 2026-03-02 or yesterday."),
     ] = None,
     to_time: Annotated[
         str | None, typer.Option(help="The end of the period; a day or month is included whole.", show_default="now")
@@ -146,7 +148,7 @@ def _scan(ledger: Ledger, spec: Pipeline, period: Period) -> None:
 
     try:
         with progress(f"{spec.name}: reading timestamps") as reporter:
-            scan(ledger, spec, kafka_properties(), period, reporter.say)
+            scan(ledger, spec, kafka_properties, period, reporter.say, format_endpoints)
     except RatchetError as error:
         with ledger.snapshot() as conn:
             if (line := read_line(conn, spec.name)) and overlapping(conn, spec, line, period).unknown:

@@ -26,7 +26,7 @@ class Coverage(StrEnum):
     PARTIAL = "partial"
     """Only some records are covered, and a scan can add the rest."""
     LOST = "lost"
-    """A scan found that the records are neither kept nor in Kafka."""
+    """A scan found that the records are neither kept nor in Kafka, or that the format no longer decodes them."""
 
 
 @dataclass(frozen=True)

@@ -216,6 +216,8 @@ class Vote:
     latest: datetime | None = None
     drift: tuple[Mapping[str, object], ...] = ()
     """The schema drift of each topic, in its stored form."""
+    event_times: Mapping[str, object] | None = None
+    """The spans of the `event_time` column, as returned by `event_times.vote_of`."""
     kept: Contents | None = None
     """The chunks in which the slice kept its records, if it was asked to."""
     schemas: Mapping[str, str] = field(default_factory=dict[str, str])

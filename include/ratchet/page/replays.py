@@ -11,7 +11,7 @@ from time import monotonic
 
 from sqlalchemy import func, select
 
-from ratchet.airflow.connections import kafka_properties
+from ratchet.airflow.connections import format_endpoints, kafka_properties
 from ratchet.errors import NotRevisable, RatchetError, SettingsError
 from ratchet.ledger import schema
 from ratchet.ledger.connection import Ledger
@@ -121,10 +121,10 @@ def _scan(ledger: Ledger, spec: Pipeline, period: Period) -> list[str]:
             raise _ScanTimeout
 
     try:
-        time_scan.scan(ledger, spec, kafka_properties(spec.kafka), period, check_deadline)
+        time_scan.scan(ledger, spec, partial(kafka_properties, spec.kafka), period, check_deadline, format_endpoints)
     except _ScanTimeout:
         command = dry_run_command(spec.name, Selection(period))
-        return [f"reading older timestamps from Kafka timed out; finish it with `{command}` and preview again"]
+        return [f"reading older timestamps timed out; finish it with `{command}` and preview again"]
     except RatchetError as error:
-        return [f"could not read older timestamps from Kafka: {error}"]
+        return [f"could not read older timestamps: {error}"]
     return []

@@ -108,14 +108,16 @@ def overlapping(conn: Connection, spec: Pipeline, line: Line, period: Period, af
 def _by_event_time(
     conn: Connection, spec: Pipeline, line: Line, period: Period, after: int, column: EventColumn
 ) -> Overlap:
-    """Select by the ranges of all definitions of the column.
+    """Select by the ranges of the column's current definition, and of those that produced a result.
 
     Any transaction can have future event times. But if one whose records are gone failed every later period, a pipeline
     that adds `event_time` could never be backfilled again, so it gets a warning.
     """
     t, e = transactions.c, event_ranges.c
     in_period = e.time_column == column.name, overlaps_period(period)
-    overlaps = event_times.has_row(*in_period)
+    # A preview may have scanned with a definition that was never deployed.
+    overlaps = event_times.has_row(*in_period, (e.definition == column.definition) | e.revision.is_not(None))
+    overlaps |= event_times.is_lost(column) & event_times.has_row(*in_period)
     is_old = event_times.is_lost(column) & (t.txn_time + spec.max_future < period.start)
     query = (
         select(t.txid, t.state, overlaps.label("overlaps"), is_old.label("is_old"))
@@ -137,8 +139,8 @@ def _by_event_time(
         tuple(row.txid for row in unknown if not row.is_old),
         pruned,
         tuple(
-            f"WARNING: the {spec.time_label} of {each} are unknown, because the records are gone. They were loaded "
-            "before this period, and any rows that were dated ahead into it remain."
+            f"WARNING: the {spec.time_label} of {each} are unknown, because the records cannot be read. They were "
+            "loaded before this period, and any rows that were dated ahead into it remain."
             for each in unchecked
         ),
     )

@@ -410,6 +410,7 @@ def _vote_columns(vote: Vote) -> dict[str, Any]:
         "cores": vote.cores,
         "earliest": vote.earliest,
         "latest": vote.latest,
+        "event_times": vote.event_times,
         "kept": vote.kept and vote.kept.to_json(),
     }
 

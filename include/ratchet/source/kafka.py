@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 import kafka.errors as client_errors
 import numpy as np
+import pyarrow as pa
 from kafka import IsolationLevel, KafkaConsumer, OffsetAndMetadata, OffsetSpec, TopicPartition
 from kafka.consumer.fetcher import ConsumerRecord
 from kafka.protocol.consumer import OffsetForLeaderEpochRequest
@@ -35,7 +36,7 @@ from ratchet.source.interval import IntervalEnd, Stamps, interval_ends, millis, 
 from ratchet.source.lineage import EpochEnd, Lineage, LogComparison, compare_partitions
 from ratchet.source.metadata import MetadataClient, Subscription, describe_privilege
 from ratchet.source.offsets import KnownLogs, OpenTransaction, TopicOffsets
-from ratchet.source.port import Origin
+from ratchet.source.port import SCHEMA, Origin
 from ratchet.source.properties import unfit_for_columnar
 from ratchet.source.topics import Place
 
@@ -49,6 +50,14 @@ _OF_MEMBERS = (
 _EVERYTHING = IsolationLevel.READ_UNCOMMITTED
 """What undecided transactions have written as well."""
 _STAMP = attrgetter("offset"), attrgetter("timestamp")
+
+
+def _batch_of(partition: int, records: Sequence[ConsumerRecord]) -> pa.RecordBatch:
+    rows = (
+        (0, partition, r.offset, min(max(r.timestamp * 1000, -(2**63)), 2**63 - 1), r.key, r.value, r.headers or None)
+        for r in records
+    )
+    return pa.record_batch([*map(list, zip(*rows, strict=True))], schema=SCHEMA)
 
 
 class Kafka(MetadataClient):
@@ -229,10 +238,24 @@ class Kafka(MetadataClient):
         summarize: Callable[[Iterator[Stamps]], T],
     ) -> T:
         """Pass the timestamps of committed ranges to `summarize`, which starts over if a broker fails."""
+        return self.read_records(ranges, origins, reader, lambda batches: summarize(stamps_of(batches)))
+
+    def read_records(
+        self,
+        ranges: Sequence[OffsetRange],
+        origins: Mapping[str, Origin],
+        reader: str,
+        consume: Callable[[Iterator[pa.RecordBatch]], T],
+    ) -> T:
+        """Pass single-partition batches with `port.SCHEMA` to `consume`, which starts over if a broker fails."""
         if reader == "columnar" and unfit_for_columnar(self._properties) is None:
             with ColumnarSource(self._properties, origins, batch_bytes=None).read(ranges) as reading:
-                return summarize(stamps_of(reading))
-        return self._with_retries(lambda: summarize(self._polled_stamps(ranges)), f"READ on {titled([*origins])}")
+                return consume(iter(reading))
+
+        def poll() -> T:
+            return consume(_batch_of(r.partition, polled) for r in ranges for polled in self._committed(r) if polled)
+
+        return self._with_retries(poll, f"READ on {titled([*origins])}")
 
     def _count(self, r: OffsetRange) -> int:
         return sum(map(len, self._committed(r)))

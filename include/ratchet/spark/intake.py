@@ -30,6 +30,7 @@ from ratchet.spark.losses.stored import DeadLetters
 from ratchet.spark.routing import reject_unrouted, split_by_topic
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
+from ratchet.spec.event_time import EventColumn
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
 
@@ -59,6 +60,7 @@ class Intake:
     """The decoding settings of each route, by topic."""
     sinks: tuple[Sink, ...] = ()
     has_transform: bool = False
+    event_column: EventColumn | None = None
     replay: SliceWork | None = None
     """The slice, if its records are compared with the result that it replaces."""
     kept: KeptSource | None = None
@@ -92,6 +94,7 @@ class Intake:
             whole_key=needs_whole_key(spec),
             routes={branch.source.title: cls.of(branch, topics, servers, None) for branch in branches},
             has_transform=spec.transform is not None,
+            event_column=spec.event_column,
             sinks=tuple(sink for sink in sinks_of(spec) if sink.name != DEAD_LETTERS),
         )
 
@@ -176,6 +179,7 @@ class Intake:
     def opened(self, inputs: Iterator[pa.RecordBatch], tally: Tally, writer: Writer | None = None) -> Iterator[Opened]:
         """Yield a task's decoded rows and dead letters in batches, and count them in `tally`."""
         for piece in self.decode(self.keeping(inputs, tally, writer), tally):
+            tally.add_event_times(piece, self.event_column)
             opened = reject_late(piece, self.cutoff)
             tally.opened(opened)
             yield opened

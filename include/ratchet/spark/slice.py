@@ -21,7 +21,7 @@ from ratchet.ledger.manifest import Manifest
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote
 from ratchet.logs import get_logger
-from ratchet.protocol import direct
+from ratchet.protocol import direct, event_times
 from ratchet.protocol.eligibility import retention_advice
 from ratchet.protocol.sizing import MEASURE_FROM
 from ratchet.sinks.lookup import sink_of, sinks_of
@@ -117,6 +117,7 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
         cores=cores,
         earliest=tally.earliest,
         latest=tally.latest,
+        event_times=event_times.vote_of(spec.event_column, tally.event_spans),
         drift=tally.stored_drift,
         kept=kept if work.keeps else None,
         schemas=tally.schemas,

@@ -14,9 +14,12 @@ import pyarrow.compute as pc
 from ratchet.formats.envelope import Opened
 from ratchet.ledger.manifest import Contents
 from ratchet.source.timestamps import clamped
+from ratchet.spark.event_times import event_spans
 from ratchet.spark.losses.report import Loss, combine_losses
+from ratchet.spec.event_time import EventColumn
 from ratchet.values.drift import Drift, combine
 from ratchet.values.kept_schemas import additions
+from ratchet.values.time_spans import Spans, merged
 
 _MAX_SIBLINGS = 40
 """The number of sibling field names to keep as suggestions for a missing field."""
@@ -39,6 +42,7 @@ class Tally:
     cut: int = 0
     micros: tuple[int, ...] = ()
     """The minimum and maximum Kafka timestamp in microseconds, or nothing if there were no records."""
+    event_spans: Spans = ()
     drift: tuple[Drift, ...] = ()
     losses: tuple[Loss, ...] = ()
     kept: Contents = field(default_factory=Contents)
@@ -88,6 +92,11 @@ class Tally:
         if batch.drift:
             self.drift = combine([*self.drift, batch.drift])
 
+    def add_event_times(self, batch: Opened, column: EventColumn | None) -> None:
+        """Record a decoded batch's event times, before its late records become dead letters."""
+        if column:
+            self.event_spans = merged([*self.event_spans, *event_spans(batch, column)])
+
     def lost(self, losses: Iterable[Loss]) -> None:
         self.losses = combine_losses([*self.losses, *losses])
 
@@ -118,6 +127,7 @@ class Tally:
             total.errors += report["errors"]
             total.good += report["good"]
             total._include(report["micros"])
+            total.event_spans = merged([*total.event_spans, *report["event_spans"]])
             total.cut += report["cut"]
             total.found |= set(report["found"])
             total._add_siblings(report["beside"])

@@ -135,6 +135,7 @@ def outputs_of(
     opened = envelope.open(given)
     if tally is not None:
         tally.opened(opened)
+        tally.add_event_times(opened, spec.event_column)
     opened = reject_late(opened, work.cutoff if work else cutoff)
     if kind_of(spec).only_spark:
         from ratchet.testing.frames import transformed
@@ -176,6 +177,7 @@ def _routed_outputs(
     tables: defaultdict[str, list[pa.Table]] = defaultdict(list)
     for opened in intake.decode(iter([given])):
         tally.opened(opened)
+        tally.add_event_times(opened, spec.event_column)
         if opened.rows.num_rows:
             good = records(opened.rows, txn_time)
             for name, rows in screen(good, transform(good)).items():

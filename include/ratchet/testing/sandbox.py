@@ -33,7 +33,7 @@ from ratchet.operate.replays import release, replay
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify
-from ratchet.protocol import direct, row_limits
+from ratchet.protocol import direct, event_times, row_limits
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
@@ -251,6 +251,7 @@ class Sandbox:
             vote,
             earliest=tally.earliest,
             latest=tally.latest,
+            event_times=event_times.vote_of(self.spec.event_column, tally.event_spans),
             drift=tally.stored_drift,
             kept=tally.kept if work.keeps else None,
             schemas=tally.schemas,

@@ -37,10 +37,11 @@ from ratchet.spec.pipeline import Pipeline
 PATIENCE_SECONDS = 300
 """How long the servers may be idle without processing a record before the demo gives up."""
 EXAMPLES = {"flights": content.flights, "aircraft": content.planes}
-SECONDS = {"flights": 35.0, "aircraft": 0.0}
+SECONDS = {"flights": 0.0, "aircraft": 35.0}
 """How long publishing takes, from before Airflow starts until the pipelines have worked for a while.
 
 A pipeline that has caught up with its topic waits for the next full minute, so it is not to be slower than they are.
+The flights arrive at once, or each part would be a backlog with 31 daily transactions.
 """
 
 

@@ -60,6 +60,8 @@ class Message(NamedTuple):
     offset: int
     key: bytes | None
     value: bytes | None
+    timestamp: int = 0
+    """Milliseconds since 1970, or 0 for the time of publishing."""
 
 
 @dataclass(frozen=True)
@@ -92,9 +94,10 @@ class Content:
         plain = plain.where(plain.notna(), None)  # pyright: ignore[reportArgumentType]: stubs lack None
         rows = plain.itertuples(index=False, name=None)
         places = frame[["_partition", "_offset", "key", "kind", "fixed"]].itertuples(index=False, name=None)
-        for (partition, offset, key, kind, fixed), row in zip(places, rows, strict=True):
+        times = frame["scheduled"].dt.as_unit("ms").astype("int64") if "scheduled" in frame else [0] * len(frame)
+        for (partition, offset, key, kind, fixed), row, millis in zip(places, rows, times, strict=True):
             value = _json(self.fields, row) if kind == "ordinary" else fixed
-            yield Message(int(partition), int(offset), key, value)
+            yield Message(int(partition), int(offset), key, value, millis)
 
 
 def flights(spec: Pipeline, partitions: int = 4) -> Content:

@@ -92,7 +92,9 @@ def _send(producer: Producer, topic: str, batch: list[Message]) -> None:
             placed.add((sent.partition(), sent.offset()))
 
     for message in batch:
-        producer.produce(topic, message.value, message.key, message.partition, on_delivery=delivered)
+        producer.produce(
+            topic, message.value, message.key, message.partition, on_delivery=delivered, timestamp=message.timestamp
+        )
     producer.flush()
     if faults:
         raise StackError(

@@ -10,7 +10,7 @@ from os.path import commonprefix
 from ratchet.errors import SettingsError
 from ratchet.operate.project.rendering import Call, render
 from ratchet.operate.project.sampling import Suggestion
-from ratchet.operate.project.scaffold import ARRIVALS_HINT, Draft
+from ratchet.operate.project.scaffold import COMMON_SETTINGS, STANDARD_IMPORTS, Draft
 from ratchet.spec.declaration import LONGEST_ENDING, LONGEST_NAME
 from ratchet.spec.quoting import printable
 
@@ -64,6 +64,7 @@ def spec_module(drafts: Sequence[Draft], notes: Sequence[str]) -> str:
     """Return the source code of the spec. A note that applies to every route appears once."""
     shared = [note for note in drafts[0].notes if all(note in draft.notes for draft in drafts)]
     lines = [
+        *STANDARD_IMPORTS,
         import_line(drafts),
         "",
         *(f"# {printable(note)}" for note in (*notes, *shared)),
@@ -73,7 +74,7 @@ def spec_module(drafts: Sequence[Draft], notes: Sequence[str]) -> str:
         *route_lines(drafts, shared),
         "    ],",
         '    on_bad_row="dead_letter",',
-        *ARRIVALS_HINT,
+        *COMMON_SETTINGS,
         ")",
     ]
     return "\n".join(lines) + "\n"

@@ -18,8 +18,11 @@ from ratchet.spec.quoting import printable
 SAMPLE_SIZE = 100
 """The number of offsets to sample per partition."""
 SINKS = ("append", "upsert", "accumulate")
-ARRIVALS_HINT = (
-    "    # To run as records arrive, import ratchet.Arrivals and datetime.timedelta, and add:",
+STANDARD_IMPORTS = ("from datetime import timedelta", "")
+COMMON_SETTINGS = (
+    "    # Stores whole records in the ledger database, so that backfills outlast Kafka's retention.",
+    "    keep_records=timedelta(days=400),",
+    "    # To run as records arrive, import ratchet.Arrivals and add:",
     "    # runs=Arrivals(min_interval=timedelta(minutes=1)),",
 )
 
@@ -78,12 +81,13 @@ class Draft:
             arguments["transform"] = f"{self.jobs}.{self.name}:transform"
         arguments |= {"sinks": [self.sink_call()], "on_bad_row": "dead_letter"}
         lines = [
+            *STANDARD_IMPORTS,
             f"from ratchet import {', '.join(sorted(self.imports()))}",
             "",
             *(f"# {printable(note)}" for note in self.notes),
             "PIPELINE = Pipeline(",
             *(line for name, value in arguments.items() for line in render(value, "    ", f"{name}=")),
-            *ARRIVALS_HINT,
+            *COMMON_SETTINGS,
             ")",
         ]
         return "\n".join(lines) + "\n"

@@ -1,4 +1,7 @@
-"""Reads time ranges from Kafka for transactions that were voided, or committed before votes had timestamps."""
+"""Reads the time ranges that the ledger lacks, from kept records or Kafka.
+
+A range is missing if the transaction was voided, or committed before its votes had the times that dates refer to.
+"""
 
 from __future__ import annotations
 
@@ -9,12 +12,13 @@ from functools import partial
 from itertools import accumulate, takewhile
 from time import monotonic, sleep
 
-from sqlalchemy import ColumnElement, Connection, exists, func, select
+from sqlalchemy import ColumnElement, Connection, exists, func, select, true
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.errors import RatchetError
-from ratchet.ledger import schema, topic_rows
+from ratchet.ledger import kept, schema, topic_rows
 from ratchet.ledger.connection import Ledger, be_quick, bound
+from ratchet.ledger.event_ranges import Coverage, EventRange, widen
 from ratchet.ledger.period import Period
 from ratchet.ledger.requests import among
 from ratchet.ledger.schema import slices, time_ranges, transactions
@@ -22,14 +26,21 @@ from ratchet.ledger.states import State
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import OffsetRange, counted
+from ratchet.operate.replays.record_times import event_times_by_txid
+from ratchet.operate.replays.schemas import endpoints_for
+from ratchet.protocol import event_times, offline
 from ratchet.protocol.offsets import generations
 from ratchet.protocol.plan import read_ranges
+from ratchet.protocol.time_ranges import has_range
+from ratchet.source.interval import stamps_of
 from ratchet.source.kafka import Kafka
+from ratchet.source.kept import reader as kept_reader
 from ratchet.source.offsets import KnownLogs
 from ratchet.source.port import Origin
-from ratchet.source.range_times import Times, coalesce, times_by_txid
+from ratchet.source.range_times import Owners, Times, coalesce
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.subscription import Subscription
+from ratchet.values.endpoint import Endpoint
 
 BATCH_TRANSACTIONS, BATCH_OFFSETS = 1_000, 5_000_000
 """Results are stored after this much work, rounded up to a whole transaction."""
@@ -37,6 +48,9 @@ REPORT_SECONDS = 10
 _IDLE_SECONDS = 300
 """PostgreSQL releases the lock of a scan that has made no progress for this long."""
 _POLL_SECONDS = 0.25
+
+Endpoints = Callable[[Pipeline], Mapping[str, Endpoint]]
+"""Returns the connections of a pipeline's formats."""
 
 
 @dataclass(frozen=True)
@@ -47,52 +61,93 @@ class _Missing:
     txn_time: datetime
     records: int | None
     ranges: tuple[OffsetRange, ...]
+    dead_letters: int
 
     @property
     def offsets(self) -> int:
         return sum(map(len, self.ranges))
 
+    def result(self, times: Times | None) -> EventRange:
+        # A faulty format would otherwise date loaded records by their Kafka timestamps, permanently.
+        if times is None or (self.records is not None and times.undecodable > self.dead_letters):
+            return EventRange(self.txid, (), Coverage.LOST)
+        return EventRange(self.txid, times.spans, Coverage.COMPLETE)
+
 
 def scan(
     ledger: Ledger,
     spec: Pipeline,
-    kafka_properties: Mapping[str, str],
+    kafka_properties: Mapping[str, str] | Callable[[], Mapping[str, str]],
     period: Period | None,
     say: Callable[[str], None],
+    endpoints: Endpoints = lambda _: {},
 ) -> None:
     """Store the missing time ranges of the transactions that could overlap a period, or of all transactions.
 
     Concurrent calls take turns, and an interrupted scan keeps its finished batches. A transaction gets no time range
-    unless Kafka still has all its records.
+    unless all its records are kept or still in Kafka. Kafka's errors are only reported if any records are kept.
     """
     with ledger.snapshot() as conn:
         query = select(transactions.c.txid).where(*_is_missing(conn, spec, period))
         txids: list[int] = list(conn.execute(query.order_by(transactions.c.txid)).scalars())
-    if not txids:
-        return
-    say(f"{spec.name}: reading the timestamps of {counted(len(txids), 'transaction')} from Kafka.")
-    with Kafka(dict(kafka_properties)) as kafka:
-        _Scan(ledger, spec, kafka, say).run(txids)
+        if not txids:
+            return
+        stored = offline.kept_among(conn, spec.name, txids)
+        keeps_any = next(kept.manifests(conn, spec.name), None) is not None
+    reading = f"{spec.name}: reading the {spec.time_label if spec.event_time else 'timestamps'} of"
+    connections = endpoints(spec) if spec.event_time else {}
+    if stored:
+        say(f"{reading} {counted(len(stored), 'transaction')} from kept records.")
+        _Scan(ledger, spec, None, connections, say).run(sorted(stored))
+    if others := [txid for txid in txids if txid not in stored]:
+        say(f"{reading} {counted(len(others), 'transaction')} from Kafka.")
+        try:
+            with Kafka(dict(kafka_properties() if callable(kafka_properties) else kafka_properties)) as kafka:
+                _Scan(ledger, spec, kafka, connections, say).run(others)
+        except offline.KAFKA_ERRORS as error:
+            if not keeps_any:
+                raise
+            say(f"{spec.name}: some time ranges stay unknown: {error}")
 
 
 def _is_missing(conn: Connection, spec: Pipeline, period: Period | None = None) -> list[ColumnElement[bool]]:
     t, line = transactions.c, read_line(conn, spec.name)
     first, last = (line.pruned + 1, line.head) if line else (1, 0)
+    is_stored, is_wanted = has_range(spec), t.txn_time + spec.max_future >= period.start if period else true()
+    if column := spec.event_column:
+        is_stored = event_times.has_row(event_times.is_of(column), schema.event_ranges.c.coverage == Coverage.COMPLETE)
+        # Event times can be in the future, so every transaction is read once.
+        is_wanted |= ~event_times.is_lost(column)
     return [
         t.pipeline == spec.name,
         t.revision == 0,
         t.txid.between(first, last),
-        ~exists().where(time_ranges.c.pipeline == t.pipeline, time_ranges.c.txid == t.txid),
+        ~is_stored,
         # A transaction that stands for an accepted loss has no slices.
         exists().where(slices.c.pipeline == t.pipeline, slices.c.txid == t.txid),
-        *([t.txn_time + spec.max_future >= period.start] if period else []),
+        is_wanted,
     ]
 
 
+def _first_batch(missing: list[_Missing]) -> list[_Missing]:
+    before = accumulate((each.offsets for each in missing), initial=0)
+    return [each for each, offsets in zip(missing, before, strict=False) if offsets < BATCH_OFFSETS]
+
+
 class _Scan:
-    def __init__(self, ledger: Ledger, spec: Pipeline, kafka: Kafka, say: Callable[[str], None]):
+    """Reads from Kafka, or from kept records if `kafka` is None."""
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        spec: Pipeline,
+        kafka: Kafka | None,
+        endpoints: Mapping[str, Endpoint],
+        say: Callable[[str], None],
+    ):
         self._ledger, self._spec, self._kafka, self._say = ledger, spec, kafka, say
         self._reported_at = monotonic()
+        self._endpoints, self._column = endpoints, spec.event_column
         self._unknown = 0
 
     def run(self, txids: list[int]) -> None:
@@ -125,21 +180,26 @@ class _Scan:
         source: int = rows[0].source
         txids = [row.txid for row in takewhile(lambda row: row.source == source, rows)]
         topics = topic_rows.of_source(conn, name, source)
+        missing = self._load(conn, topics, txids)
+        if self._kafka is None:
+            batch = _first_batch(missing)
+            times = {each.txid: own for each in batch if (own := self._read_kept(conn, topics, each))}
+            self._store(conn, [each for each in batch if each.txid in times], times)
+            return batch[-1].txid if batch else txids[-1]
         known = KnownLogs(topics, generations.lineages(conn, name, source))
-        select_retained = partial(self._retained, known, generations.ends(conn, name, source) or {})
-        retained = select_retained(self._load(conn, topics, txids))
-        before = accumulate((each.offsets for each in retained), initial=0)
-        batch = [each for each, offsets in zip(retained, before, strict=False) if offsets < BATCH_OFFSETS]
+        select_retained = partial(self._retained, self._kafka, known, generations.ends(conn, name, source) or {})
+        retained = select_retained(missing)
+        batch = _first_batch(retained)
         try:
-            times = self._read(conn, topics, batch)
+            times = self._read(conn, self._kafka, topics, batch)
         except RatchetError:
             if select_retained(batch) == batch:
                 raise
             # Retention has overtaken the read, so the batch starts over.
             return txids[0] - 1
         complete = [each for each in select_retained(batch) if self._is_complete(each, times[each.txid])]
-        self._store(conn, complete, times)
         last = txids[-1] if batch == retained else batch[-1].txid
+        self._store(conn, [each for each in missing if each.txid <= last], {c.txid: times[c.txid] for c in complete})
         self._unknown += txids.index(last) + 1 - len(complete)
         return last
 
@@ -147,8 +207,9 @@ class _Scan:
         """Read the offsets that each transaction's current result came from, which exclude accepted losses."""
         t, s = transactions.c, slices.c
         cut = select(func.jsonb_agg(s.ranges)).where(s.pipeline == t.pipeline, s.txid == t.txid, s.epoch == t.epoch)
+        dead_letters = cut.with_only_columns(func.sum(s.dead_letters)).scalar_subquery().label("dead_letters")
         query = (
-            select(t.txid, t.txn_time, t.state, t.records, cut.scalar_subquery().label("cut"))
+            select(t.txid, t.txn_time, t.state, t.records, cut.scalar_subquery().label("cut"), dead_letters)
             .where(t.pipeline == self._spec.name, among(t.txid, txids), t.releases.is_(None))
             .where((t.revision == 0) | (t.state == State.COMMITTED))
         )
@@ -158,16 +219,18 @@ class _Scan:
             records = row.records if row.state == State.COMMITTED else None
             parts: list[list[list[int]]] = row.cut if row.cut and records != 0 else []
             ranges = tuple(each for part in parts for each in read_ranges(topics, part) if len(each))
-            missing.append(_Missing(row.txid, row.txn_time, records, ranges))
+            missing.append(_Missing(row.txid, row.txn_time, records, ranges, int(row.dead_letters or 0)))
         return missing
 
-    def _retained(self, known: KnownLogs, ends: Mapping[int, int], missing: list[_Missing]) -> list[_Missing]:
+    def _retained(
+        self, kafka: Kafka, known: KnownLogs, ends: Mapping[int, int], missing: list[_Missing]
+    ) -> list[_Missing]:
         """Select the transactions whose offsets are all in the logs that they were planned for."""
-        ids, planned = self._kafka.ids({r.topic for each in missing for r in each.ranges}), known.topics.ids
+        ids, planned = kafka.ids({r.topic for each in missing for r in each.ranges}), known.topics.ids
         names = tuple(sorted(name for name in ids if ids[name] == planned.get(name)))
         if not names:
             return [each for each in missing if not each.ranges]
-        now = self._kafka.offsets(Subscription(names, compacted=self._spec.source.compacted), known=known)
+        now = kafka.offsets(Subscription(names, compacted=self._spec.source.compacted), known=known)
 
         def is_retained(r: OffsetRange) -> bool:
             end = min(now.same(r.partition, r.until_offset), ends.get(r.partition, r.until_offset))
@@ -175,16 +238,33 @@ class _Scan:
 
         return [each for each in missing if all(map(is_retained, each.ranges))]
 
-    def _read(self, conn: Connection, topics: Topics, batch: Sequence[_Missing]) -> dict[int, Times]:
+    def _owners(self, conn: Connection, batch: Sequence[_Missing]) -> Owners:
         def on_progress(records: int) -> None:
             if self._report(f"read {counted(records, 'timestamp')}, starting at transaction {batch[0].txid}"):
                 conn.execute(select(1))  # Resets the idle timeout.
 
-        source = self._spec.source
+        return Owners({each.txid: each.ranges for each in batch}, on_progress)
+
+    def _read_kept(self, conn: Connection, topics: Topics, missing: _Missing) -> Times | None:
+        """Return None if the records have expired since the scan began."""
+        spec, txid, owners = self._spec, missing.txid, self._owners(conn, [missing])
+        with self._ledger.snapshot() as snapshot:
+            if (manifest := kept.manifest(snapshot, spec.name, txid)) is None:
+                return None
+            batches = kept_reader.read(snapshot, manifest, missing.ranges)
+            if self._column is None:
+                return owners.times(stamps_of(batches))[txid]
+            endpoints = endpoints_for(snapshot, spec, txid, self._endpoints)
+            return event_times_by_txid(spec, self._column, topics, endpoints, owners.split(batches))[txid]
+
+    def _read(self, conn: Connection, kafka: Kafka, topics: Topics, batch: Sequence[_Missing]) -> dict[int, Times]:
+        source, owners = self._spec.source, self._owners(conn, batch)
         origins = {name: Origin(0, topic_id, source.compacted) for name, topic_id in topics.ids.items()}
         ranges = coalesce(r for each in batch for r in each.ranges)
-        summarize = partial(times_by_txid, {each.txid: each.ranges for each in batch}, on_progress)
-        return self._kafka.read_timestamps(ranges, origins, source.reader, summarize)
+        if self._column is None:
+            return kafka.read_timestamps(ranges, origins, source.reader, owners.times)
+        decode = partial(event_times_by_txid, self._spec, self._column, topics, self._endpoints)
+        return kafka.read_records(ranges, origins, source.reader, lambda batches: decode(owners.split(batches)))
 
     def _is_complete(self, missing: _Missing, times: Times) -> bool:
         """Whether compaction cannot have removed any of the transaction's records."""
@@ -192,17 +272,22 @@ class _Scan:
             return not self._spec.source.compacted or times.records == missing.offsets
         return times.records == missing.records
 
-    def _store(self, conn: Connection, complete: Sequence[_Missing], times: Mapping[int, Times]) -> None:
-        if not complete:
+    def _store(self, conn: Connection, scanned: Sequence[_Missing], times: Mapping[int, Times]) -> None:
+        """Store the results. `times` lacks the transactions whose records are gone."""
+        if not (times or self._column):
             return
         name, t = self._spec.name, transactions.c
         # The pipeline may have been pruned during the read, or dropped and started again.
         be_quick(conn)
         lock_pipeline(conn, name)
-        query = select(t.txid, t.txn_time).where(*_is_missing(conn, self._spec), among(t.txid, list(times)))
+        query = select(t.txid, t.txn_time).where(
+            *_is_missing(conn, self._spec), among(t.txid, [s.txid for s in scanned])
+        )
         current = {(row.txid, row.txn_time) for row in conn.execute(query)}
-        txids = [each.txid for each in complete if (each.txid, each.txn_time) in current]
-        if rows := [(name, txid, times[txid].earliest, times[txid].latest) for txid in txids]:
+        scanned = [each for each in scanned if (each.txid, each.txn_time) in current]
+        if column := self._column:
+            widen(conn, name, column.name, column.definition, [each.result(times.get(each.txid)) for each in scanned])
+        elif rows := [(name, each.txid, own.earliest, own.latest) for each in scanned if (own := times.get(each.txid))]:
             conn.execute(insert(time_ranges).values(rows).on_conflict_do_nothing())
 
     def _report(self, message: str) -> bool:

@@ -193,8 +193,8 @@ def _why_incomplete(spec: Pipeline, overlap: Overlap) -> str | None:
     if overlap.unknown and spec.event_time:
         return (
             f"The {spec.time_label} of {spans(overlap.unknown)} are unknown and may be from this period, because the "
-            "records are not kept and Kafka did not return them. The old rows remain. Check Kafka, choose a period "
-            f"after they were loaded, or select other txids with `ratchet replay {spec.name} --from`."
+            "records could not be read or decoded. The old rows remain. Check Kafka and the format, choose a period "
+            f"after they were loaded, or select txids with `ratchet replay {spec.name} --from`."
         )
     if overlap.unknown:
         return (
