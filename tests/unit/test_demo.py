@@ -1,6 +1,8 @@
 """The demo's own parts: its content is the same in every run, and its proof sees what it must."""
 
 import json
+from dataclasses import replace
+from datetime import UTC, datetime
 from threading import Event
 
 import pytest
@@ -102,3 +104,8 @@ def test_the_proof_compares_multisets_and_not_counts(found, differences):
     check = proof._same("rows", found, [(0, 1), (0, 2)])
     assert check.differences == differences
     assert check.equal is not bool(differences)
+
+
+def test_flights_have_their_departure_as_timestamp(flights):
+    first = next(replace(flights, records=flights.records[:1]).messages({}))
+    assert first.timestamp == datetime(2013, 1, 1, 10, 15, tzinfo=UTC).timestamp() * 1000

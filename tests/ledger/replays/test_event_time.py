@@ -1,0 +1,188 @@
+"""With event_time, dates select transactions by a column of their records."""
+
+from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from ratchet import Append, First, Json, Periods, Pipeline, Route, Topic
+from ratchet.errors import BrokerUnreachable
+from ratchet.ledger.transactions import read_line
+from ratchet.operate.dates import parse_period
+from ratchet.operate.deletion.prune import prune
+from ratchet.operate.replays import plan, time_scan
+from ratchet.protocol.compact import compact
+from ratchet.protocol.time_ranges import Overlap, overlapping
+from ratchet.testing import Record
+
+from .test_backfills import Runs, day
+from .test_time_ranges import age
+
+PUBLISHED = day(200)
+slow = pytest.mark.slow
+
+
+def declare(field="wrong", at="at timestamp", **options):
+    source = Topic("t", value=Json(f"v bigint from {field}, {at}, shipped timestamp"))
+    defaults = {"event_time": "at", "keep_records": "forever", "sinks": [Append("sales", columns="v bigint")]}
+    return Pipeline(name="sales", source=source, **defaults | options)
+
+
+def sale(number, **fields):
+    value = {"wrong": -number, "correct": number, "at": day(number), "shipped": day(number + 3)}
+    return Record(value | fields, timestamp=PUBLISHED)
+
+
+def no_kafka():
+    raise BrokerUnreachable("no broker answers")
+
+
+def scan(box, spec=None):
+    time_scan.scan(box._ledger, spec or box.spec, no_kafka, None, lambda _: None)
+
+
+def overlap(box, start, end=None):
+    with box._ledger.snapshot() as conn:
+        period = parse_period(start, end or start, box.spec.timezone)
+        return overlapping(conn, box.spec, read_line(conn, "sales"), period)
+
+
+@pytest.fixture
+def load(postgres):
+    with ExitStack() as stack:
+
+        def load(spec, *transactions):
+            box = stack.enter_context(Runs(spec, postgres.ledger_url))
+            for records in transactions:
+                box.commit(records)
+            return box
+
+        yield load
+
+
+def test_backfill_of_history_published_later(load):
+    strays = [Record("broken", timestamp=PUBLISHED), sale(7, at="0001-01-01T00:00Z"), sale(8, at="9999-12-31T23:59Z")]
+    box = load(declare(), [sale(1), *strays], [sale(5)], [sale(6), sale(9, at=None)])
+    assert overlap(box, f"{PUBLISHED:%F}") == Overlap((1, 3))
+    box.deploy(declare("correct"))
+    box._append([sale(5)])
+    succeeded, note = box.complete(box.backfill(5))
+    assert succeeded and box.values() == [-1, -7, -8, 5, -6, -9, 5]
+    assert "transaction 2, with at values from 2025-03-05 00:00" in note and "by the column at." in note
+    with box._ledger.snapshot() as conn:
+        preview = plan.plan(conn, box.spec, plan.Selection(parse_period("2025-03", "2025-03", "UTC")))
+    assert "2025-03-05 00:00:00 (UTC) by at," in "".join(plan.describe(preview))
+    assert box.complete(box.backfill(1))[0] and box.values()[:3] == [1, 7, 8]
+
+
+@slow
+def test_routes_with_every_type(load):
+    seconds = int(datetime(2025, 3, 30, 21, 59, 59, tzinfo=UTC).timestamp())
+    values = {f"at timestamp({u})": seconds * 1000**n for n, u in enumerate(["seconds", "millis", "micros", "nanos"])}
+    values |= {"at date": "2025-03-30", "at timestamp": "2025-03-29T23:00:00", "other string from at": "2025-03-30"}
+    routes = [
+        Route(Topic(f"t{n}", value=Json(f"id int, {column}")), sinks=[Append(f"t{n}", columns="id int")])
+        for n, column in enumerate(values)
+    ]
+    spec = Pipeline(name="sales", routes=routes, event_time="at", timezone="Europe/Berlin", keep_records="forever")
+    box = load(spec, *([Record({"at": at}, topic=f"t{n}", timestamp=day(31))] for n, at in enumerate(values.values())))
+    for _ in "recorded", "scanned":
+        days = [overlap(box, f"2025-03-{number}") for number in (29, 30, 31)]
+        assert days == [Overlap(), Overlap((1, 2, 3, 4, 5, 6)), Overlap((7,))]
+        assert overlap(box, "2025-03-30 12:00", "2025-03-30 13:00") == Overlap((5,))
+        box.query("delete from ratchet.event_ranges")
+        scan(box)
+
+
+@slow
+@pytest.mark.parametrize("mistake", [{"at": "at timestamp from shipped"}, {"event_time": "shipped"}])
+def test_wrong_event_time_is_undone_by_the_same_dates(load, mistake):
+    box = load(declare("correct"), [sale(2)], [sale(5)], [sale(9)])
+    box.deploy(declare("wrong", **mistake))
+    box.commit([sale(5)])
+    scan(box)
+    assert box.complete(box.backfill(5))[0] and box.values()[0] == -2
+    box.deploy(declare("correct"))
+    scan(box)
+    assert box.complete(box.backfill(5, clear=1))[0] and box.values() == [2, 5, 9, 5]
+    assert overlap(box, "2025-03-12") == Overlap()
+
+
+@slow
+def test_older_transactions_are_scanned_or_reported(load):
+    box = load(declare(event_time=None, keep_records=None), [sale(1)])
+    box.deploy(declare(event_time=None))
+    box.commit([sale(5), "broken"])
+    box.commit([sale(9)])
+    box.deploy(declare("correct"))
+    # A preview with a format that rejects every record must leave no wrong range.
+    scan(box, declare("shipped"))
+    assert overlap(box, "2025-03-05") == Overlap(unknown=(1, 2, 3))
+    scan(box)
+    succeeded, note = box.complete(box.backfill(5))
+    assert not succeeded and "The at values of transaction 1 are unknown" in note and box.values() == [-1, 5, -9]
+    assert overlap(box, "2999-01-01") == Overlap(unknown=(1,))
+
+
+@slow
+def test_release_widens_the_range(load):
+    box = load(declare(), [sale(1), sale(5, wrong="text")])
+    assert overlap(box, "2025-03-05") == Overlap()
+    box.deploy(declare("correct"))
+    box.release(1)
+    assert overlap(box, "2025-03-05") == overlap(box, "2025-03-01") == Overlap((1,))
+
+
+@slow
+@pytest.mark.parametrize(("event_time", "other_day"), [("at", 0), (None, 2)])
+def test_prepared_transaction_is_awaited(load, event_time, other_day):
+    box = load(declare(event_time=event_time), [sale(1)])
+    box._append([sale(5)])
+    box.process(box.runner("live").begin())
+    box.deploy(declare())
+    assert [box.backfill(number).request().until_txid for number in (4, 5)] == [other_day, 2]
+
+
+@slow
+@pytest.mark.parametrize("first", ["at", None])
+def test_pruned_dates_are_remembered(load, monkeypatch, first):
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
+    box = load(declare(keep_records=None, event_time=first), [sale(1)])
+    box.deploy(declare(keep_records=None, keep_deltas=timedelta(0)))
+    for record in sale(2, at="2099-01-01T00:00Z"), sale(3), sale(9):
+        box.commit([record])
+        age(box._ledger, 2)
+        compact(box._ledger, box.spec)
+        prune(box._ledger, box.spec, "old", "me")
+    assert overlap(box, "2025-03-01") == overlap(box, "2099-01-01") == Overlap(pruned=True)
+    assert overlap(box, "2025-03-09") == Overlap((4,), pruned=first is None)
+    assert bool(overlap(box, "2098-01-01").warnings) == (first is None)
+
+
+@slow
+@pytest.mark.parametrize(
+    ("sink", "until"), [(Append("sales", columns="v bigint"), 6), (First("sales", key="v bigint not null"), 10)]
+)
+def test_restatement_is_bounded(load, sink, until):
+    def spec(at="at timestamp not null", **options):
+        return declare(at=at, sinks=[sink], close=Periods("at", every=timedelta(1), lateness=timedelta(0)), **options)
+
+    def restated():
+        span = box.close_periods(day(20))["restated"]
+        return [span[end] and datetime.fromisoformat(span[end]) for end in ("from", "until")]
+
+    box = load(spec(event_time=None), [sale(1)])
+    box.deploy(spec())
+    box.commit([sale(5, at=day(5) + timedelta(hours=7))])
+    box.commit([sale(9)])
+    assert box.close_periods(day(20))["closed"]
+    scan(box)
+    box.replay(1)
+    assert restated() == [None, day(20)]
+    box.replay(2)
+    assert restated() == [day(5), day(until)]
+    box.deploy(spec("at timestamp from shipped not null"))
+    box.replay(3, accept_loss=True)
+    assert restated() == [day(9), day(13)]
+    box.release(box.commit([sale(11)]), late=True)
+    assert restated() == [day(14), day(15)]
