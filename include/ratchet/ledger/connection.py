@@ -68,13 +68,15 @@ class Ledger:
     A database transaction raises NotMigrated if the ledger has another schema revision than this version needs.
     """
 
-    def __init__(self, url: str, name: str = "ratchet", *, waits: bool = True, lock_seconds: float = 0):
+    def __init__(
+        self, url: str, name: str = "ratchet", *, waits: bool = True, lock_seconds: float = 0, pool_size: int = 2
+    ):
         self.url, self._lock_seconds = url, lock_seconds
         self._guard = migrations.GUARD
         try:
             self.engine = create_engine(
                 make_url(url).set(drivername="postgresql+psycopg"),
-                pool_size=2,
+                pool_size=pool_size,
                 isolation_level=ISOLATION,
                 pool_pre_ping=True,
                 execution_options={"compiled_cache": StatementCache()},

@@ -61,6 +61,13 @@ def among(column: ColumnElement[int], txids: Sequence[int]) -> ColumnElement[boo
     return column.in_(select(func.unnest(literal(list(txids), ARRAY(BigInteger)))))
 
 
+def within(column: ColumnElement[int], txids: Sequence[int]) -> ColumnElement[bool]:
+    """Like `among`, but consecutive txids need only their bounds."""
+    if txids and len(set(txids)) == max(txids) - min(txids) + 1:
+        return column.between(min(txids), max(txids))
+    return among(column, txids)
+
+
 def of_run(conn: Connection, pipeline: str, run: Run, *, before_clear: bool = False) -> Request | None:
     """Return the run's request, or its last one from before it was cleared."""
     c = requests.c

@@ -13,7 +13,7 @@ from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Line
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import next_txid
-from ratchet.ledger.work import Run, counted, utc
+from ratchet.ledger.work import Claim, Run, counted, utc
 from ratchet.protocol import backlog, claims, due, halts, tombstones
 from ratchet.protocol.begin_result import Begun, Skip, Skipped, build_result
 from ratchet.protocol.eligibility import Eligibility
@@ -44,6 +44,8 @@ class RunLimits:
     """Whether the run was started for a queued replay, which then goes before new records."""
     for_request: bool = False
     """Whether the run takes only work that its request needs."""
+    busy: tuple[Claim, ...] = ()
+    """The claims that the run is working on while it asks for more."""
 
 
 @dataclass(frozen=True)

@@ -77,6 +77,7 @@ def begin(
     offsets_at: backlog.OffsetsAt | None = None,
     replay_first: bool = False,
     for_request: bool = False,
+    busy: tuple[Claim, ...] = (),
 ) -> Begun | Skipped:
     """Find this run's transaction, in this order: resume or revise, adopt, allocate, replay, skip.
 
@@ -87,7 +88,7 @@ def begin(
     With `record_size`, a spec that sets no sizes gets them from its backlog; see `sizing`.
     With `offsets_at`, a backlog may be cut by day, and the run then gets a request for the rest; see `backlog`.
     `replay_first` puts a queued replay before new records. With `for_request`, each call returns the next piece of work
-    that the run's stored request needs.
+    that the run's stored request needs, besides the claims in `busy`.
 
     The first begin that hears Kafka decides where the line begins, and keeps that before it looks for work.
 
@@ -103,7 +104,7 @@ def begin(
     wants = RunLimits(
         max_records, interval_end if spec.plan == "interval" else None, due.is_tracked(spec) and not drains
     )
-    wants = replace(wants, replay_first=replay_first, for_request=for_request)
+    wants = replace(wants, replay_first=replay_first, for_request=for_request, busy=busy)
     kafka: OffsetsResponse | None = None
     while True:
         # Step 1: ask Airflow, and in the second round Kafka, without a lock: never while holding one.
@@ -298,6 +299,12 @@ def _for_request(
     if request is None or request.ended_at or any(row.clear_number > run.clear_number for row in held):
         raise Fenced(f"{spec.name}: run {run.run_id} has already ended or was cleared. Clear it to repeat its work.")
     request = note_planned(conn, line, request)
+    if wants.busy:
+        # Older work waits until the run is idle, so that its claims commit in the order in which they were opened.
+        older = [*held, *(row for row in claims.unclaimed(conn, spec) if not row.revision or row.txid in request.txids)]
+        if any(row.token not in wants.busy for row in older):
+            return Skipped(Skip.REQUEST_WAITS, f"{spec.name}: run {run} has to finish older work first")
+        return _new_work(conn, spec, line, run, kafka, wants, request)
     for row in held:
         if row.clear_number < run.clear_number:
             return _taken(conn, spec, line, row, run, kafka, "resumed", "resumed after a clear", afresh=True)
@@ -312,6 +319,18 @@ def _for_request(
             return _replayed(conn, spec, *queued)
     if adopted := _adopt(conn, spec, line, run, is_active, kafka, request):
         return adopted
+    return _new_work(conn, spec, line, run, kafka, wants, request)
+
+
+def _new_work(
+    conn: Connection,
+    spec: Pipeline,
+    line: Line,
+    run: Run,
+    kafka: OffsetsResponse | None,
+    wants: RunLimits,
+    request: Request,
+) -> Begun | Skipped | RatchetError | OffsetsRequest:
     if queued := replays.begin_next(conn, spec, line, run, txids=request.txids)[0]:
         return _replayed(conn, spec, *queued)
     loaded = load_for(conn, spec, line, run, kafka if kafka and kafka.can_plan else None, wants, request)

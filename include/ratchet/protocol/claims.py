@@ -31,6 +31,8 @@ from ratchet.spec.pipeline import Pipeline
 
 IsActive = Callable[[str, str], bool]
 """(dag_id, run_id) → whether Airflow still has the run running."""
+STARTED_AHEAD = "its run stopped at an earlier transaction"
+"""The reason of unfinished work that is not to blame for the end of its claim."""
 
 
 def claim_of(ledger: Ledger, run: Run) -> Claim:
@@ -242,9 +244,11 @@ def end(conn: Connection, spec: Pipeline, row: Transaction, *, who: str, why: st
     Where an error has a code, the reason has it. Servers that did not answer are no failure of the transaction. A
     revision that failed so often is given up: the old result stays. The caller holds the row's lock.
     """
-    failures, halts = count_failure(conn, spec, row)
+    failures, halts = (row.failures, False) if why == STARTED_AHEAD else count_failure(conn, spec, row)
     keeps_why = halts or row.state in (State.OPEN, State.ABORTED)
     code = last_code(conn, row) if keeps_why or failures > row.failures else None
+    if why == STARTED_AHEAD:
+        keeps_why, code = True, None
     why = coded(why, code)
     if halts and row.revision and row.state in (State.OPEN, State.PREPARED):
         # Nobody goes on with its votes, so its stages may go.

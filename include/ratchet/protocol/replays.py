@@ -10,7 +10,7 @@ from sqlalchemy.dialects.postgresql import insert
 from ratchet.errors import NotRevisable
 from ratchet.ledger import history
 from ratchet.ledger.cutoff import LATE
-from ratchet.ledger.requests import among
+from ratchet.ledger.requests import among, within
 from ratchet.ledger.rows import Line, Replay, Transaction
 from ratchet.ledger.schema import replays, transactions
 from ratchet.ledger.states import State
@@ -170,6 +170,10 @@ def queued(conn: Connection, pipeline: str, txids: Sequence[int]) -> list[int]:
     return list(conn.execute(select(replays.c.txid).where(*_is_queued(pipeline, txids))).scalars())
 
 
+def count_queued(conn: Connection, pipeline: str, txids: Sequence[int]) -> int:
+    return conn.execute(select(func.count()).where(*_is_queued(pipeline, txids))).scalar_one()
+
+
 def _first_of(conn: Connection, pipeline: str, txids: Sequence[int]) -> Replay | None:
     """Return the oldest queued replay of these transactions that would not supersede a running revision."""
     is_free = replays.c.txid.not_in(select(transactions.c.txid).where(*_is_running(pipeline)))
@@ -178,7 +182,8 @@ def _first_of(conn: Connection, pipeline: str, txids: Sequence[int]) -> Replay |
 
 
 def _is_queued(pipeline: str, txids: Sequence[int]) -> tuple[ColumnElement[bool], ...]:
-    return *_is_waiting(pipeline), replays.c.releases.is_(None), among(replays.c.txid, txids)
+    # A request asks before each of its transactions, and its txids are mostly consecutive.
+    return *_is_waiting(pipeline), replays.c.releases.is_(None), within(replays.c.txid, txids)
 
 
 def _is_running(pipeline: str) -> tuple[ColumnElement[bool], ...]:

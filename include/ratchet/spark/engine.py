@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import secrets
 import threading
-from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, nullcontext, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from uuid import uuid4
 
@@ -34,6 +34,8 @@ SETTINGS = {
     "spark.sql.ansi.enabled": "true",
     "spark.sql.execution.arrow.maxRecordsPerBatch": "20000",
 }
+
+Watch = Callable[[], AbstractContextManager[None]]
 
 RELEASE_SECONDS = 5
 """So long a server may take to answer that it forgets a session."""
@@ -104,6 +106,15 @@ def session_for(
     Each version of those files has its own sessions, and so its own Python workers. Other executors get the
     project's code with each task. Pass `preview` for code that may not be deployed, to keep it apart from live runs.
     """
+    with prepared_session(spec, url, kafka, preview=preview) as (session, watch), watch():
+        yield session
+
+
+@contextmanager
+def prepared_session(
+    spec: Pipeline, url: str, kafka: Mapping[str, str] | None = None, *, preview: bool = False
+) -> Iterator[tuple[SparkSession, Watch]]:
+    """Like `session_for`, for several jobs. Run each in the `Watch`, which detects executors that lack an upload."""
     with _registry(url, spec.name) as registry:
         uploader, version, temporary = None, "", partial(_temporary_session, url, spec.name)
         with _preparing(url, spec.name):
@@ -123,13 +134,14 @@ def session_for(
             opening = _lent_session(registry, url, spec.name, preview_key or spec.code_hash + version)
         else:
             opening = shared_session(url, spec.name, preview_key or version or spec.worker_code_hash)
-        with opening as session, uploader.watching() if uploader else nullcontext():
+        watch = uploader.watching if uploader else nullcontext
+        with opening as session:
             if uploader:
-                with _preparing(url, spec.name):
+                with watch(), _preparing(url, spec.name):
                     uploader.prepare(session)
             else:
                 send_with_session(session, packages, preview=preview)
-            yield session
+            yield session, watch
 
 
 def needs_upload(url: str, pipeline: str) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import ColumnElement, Connection, func, select
 
 from ratchet.errors import IllegalMove, NotRevisable
 from ratchet.ledger import history, schema
@@ -16,12 +16,12 @@ from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import lock_pipeline, read_line
+from ratchet.ledger.transactions import is_in, lock_pipeline, move, read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.snapshot.given_up import DISMISS, is_dismissed, is_given_up
 from ratchet.operate.snapshot.staleness import running_now
 from ratchet.operate.snapshot.versions import batches, summaries
-from ratchet.protocol import fills, offline, replays
+from ratchet.protocol import claims, fills, offline, replays
 from ratchet.protocol.eligibility import Eligibility, Offsets
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
@@ -210,10 +210,16 @@ def cancel_range(
 
 
 def cancellable(conn: Connection, pipeline: str) -> list[int]:
-    """Return the transactions with a revision that is queued or given up."""
+    """Return the transactions with a revision that is queued, given up, or left over from a stopped run."""
     c, r = transactions.c, schema.replays.c
-    failed = select(c.txid).where(c.pipeline == pipeline, is_given_up(), ~is_dismissed())
+    failed = select(c.txid).where(c.pipeline == pipeline, (is_given_up() & ~is_dismissed()) | _is_left_over())
     return sorted(conn.execute(failed.union(select(r.txid).where(r.pipeline == pipeline))).scalars())
+
+
+def _is_left_over() -> ColumnElement[bool]:
+    """Return the condition that a replay was started ahead by a run that stopped before it."""
+    c = transactions.c
+    return is_in(State.OPEN, State.PREPARED) & (c.revision > 0) & c.claim_ended & (c.reason == claims.STARTED_AHEAD)
 
 
 def cancel_each(
@@ -228,6 +234,12 @@ def cancel_each(
             _lock(conn, spec)
             for txid in part:
                 cancelled += replays.cancel_queued(conn, spec.name, txid, txid, who, reason)
+            left_over = select(transactions).where(c.pipeline == spec.name, is_selected(c.txid, part), _is_left_over())
+            for row in Transaction.all(conn.execute(left_over.order_by(c.txid).with_for_update())):
+                why = f"cancelled: {reason}"
+                row = move(conn, row, State.ABORTED, who=who, why=why, reason=why, halted_at=func.clock_timestamp())
+                history.record(conn, row, who=who, move=DISMISS, detail={"why": reason})
+                cancelled = sorted({*cancelled, row.txid})
             failed = select(transactions).where(
                 c.pipeline == spec.name, is_selected(c.txid, part), is_given_up(), ~is_dismissed()
             )

@@ -46,13 +46,19 @@ def finish(ledger: Ledger, spec: Pipeline, run: Run, request: Request, failure: 
     """End the run's claims, and decide from the ledger whether its request is done. `failure` is a task's failure."""
     with ledger.begin() as conn:
         # The lock keeps a task that has outlived the run from taking another claim.
-        lock_pipeline(conn, spec.name)
+        line = lock_pipeline(conn, spec.name)
         request = requests.change(conn, request, ended_at=func.clock_timestamp())
-        for held in claims.held_by(conn, spec.name, run):
+        is_ahead = False
+        for held in sorted(claims.held_by(conn, spec.name, run), key=lambda row: row.opened_at):
             row = read_transaction(conn, spec.name, held.txid, held.revision, lock=True)
-            if row.clear_number == run.clear_number and not row.claim_ended:
+            if row.clear_number != run.clear_number:
+                continue
+            if not row.claim_ended:
                 why = last_error(conn, row) or request.failure or failure or "the run ended"
-                claims.end(conn, spec, row, who=str(run), why=why)
+                is_blameless = is_ahead and row.state != State.ABORTED
+                claims.end(conn, spec, row, who=str(run), why=claims.STARTED_AHEAD if is_blameless else why)
+            awaits_turn = line and row.state == State.PREPARED and row.txid > line.turn
+            is_ahead = is_ahead or not awaits_turn
     with ledger.snapshot() as conn:
         cause = request.failure or (failure and f"{clause(failure[0].upper() + failure[1:])}.")
         reasons = list(problems(conn, spec, replace(request, failure=cause)))

@@ -14,7 +14,7 @@ from time import monotonic
 
 from sqlalchemy import func
 
-from ratchet.errors import Fenced, IllegalMove
+from ratchet.errors import Fenced, IllegalMove, RatchetError
 from ratchet.ledger import migrations, requests, schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
@@ -25,6 +25,7 @@ from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.logs import get_logger
 from ratchet.operate.runs import creation, unloaded
+from ratchet.operate.runs.lookahead import Lookahead, is_safe
 from ratchet.operate.runs.progress import progress_of
 from ratchet.protocol import backlog, claims, offline, replays
 from ratchet.protocol.begin import KafkaOffsets, begin
@@ -126,8 +127,12 @@ class Runner:
         opens: Open,
         attempt: int = 1,
         between: Callable[[], None] = lambda: None,
+        lookahead: Lookahead | None = None,
     ) -> Transaction | None:
         """Process and commit the request's transactions in turn, and call `between` after each.
+
+        With `lookahead`, the next transactions are started before each commit, and `between` is called only if none
+        was. Claims and commits always happen in the calling thread, in the same order.
 
         Returns another run's transaction to wait for before calling again, or None if nothing more can be done.
 
@@ -137,22 +142,32 @@ class Runner:
         request = self._stored()
         with self.ledger.begin() as conn:
             requests.change(conn, request, attempt=func.greatest(schema.requests.c.attempt, attempt))
-        idle_rounds = 0
+            lookahead = lookahead if lookahead and is_safe(conn, self.spec) else None
+        idle_rounds, commits, ahead = 0, 0, list[Begun]()
         while idle_rounds < _MAX_IDLE_ROUNDS:
             idle_rounds += 1
             if (request := self._stored()).attempt != attempt:
                 raise Fenced(f"{self.spec.name}: attempt {request.attempt} of this task has taken over")
-            begun = self._claim_next(request)
+            if request.ended_at:
+                ahead.clear()
+            begun = ahead.pop(0) if ahead else self._claim_next(request)
             if isinstance(begun, Begun):
                 try:
                     process(begun)
+                    while lookahead and lookahead.has_room(self.spec, ahead, commits):
+                        if not (following := self._claim_ahead(request, [begun, *ahead])):
+                            break
+                        lookahead.start(following)
+                        ahead.append(following)
                     self._commit(request, begun.claim, opens)
                 except Fenced as error:
                     # An overlapping attempt of this task shares its claims.
                     get_logger().warning(str(error))
+                    ahead.clear()
                     continue
-                idle_rounds = 0
-                between()
+                idle_rounds, commits = 0, commits + 1
+                if not ahead:
+                    between()
                 continue
             request = self._stored()
             with self.ledger.snapshot() as conn:
@@ -173,6 +188,7 @@ class Runner:
         drains: bool = False,
         replay_first: bool = False,
         for_request: bool = False,
+        busy: tuple[Claim, ...] = (),
     ) -> Begun | Skipped:
         return begin(
             self.ledger,
@@ -187,13 +203,24 @@ class Runner:
             offsets_at=self.offsets_at,
             replay_first=replay_first,
             for_request=for_request,
+            busy=busy,
         )
 
-    def _claim_next(self, request: Request) -> Begun | Skipped:
+    def _claim_next(self, request: Request, busy: tuple[Claim, ...] = ()) -> Begun | Skipped:
         end = request.period_end if request.kind in ("backfill", "load") else None
         if request.kind == "backfill" and self.spec.event_time:
             end = _END_OF_TIME
-        return self._begin(end, drains=request.kind == "load", for_request=True)
+        return self._begin(end, drains=request.kind == "load", for_request=True, busy=busy)
+
+    def _claim_ahead(self, request: Request, busy: list[Begun]) -> Begun | None:
+        try:
+            begun = self._claim_next(request, tuple(each.claim for each in busy))
+        except Fenced:
+            raise
+        except RatchetError:
+            # The earlier transactions commit first. A lasting error recurs when the run is idle.
+            return None
+        return begun if isinstance(begun, Begun) else None
 
     def _stored(self) -> Request:
         with self.ledger.begin() as conn:
@@ -270,5 +297,5 @@ class Runner:
             if row.claim == claim.number and not row.claim_ended:
                 claims.end(conn, self.spec, row, who=str(self.run), why="the run has finished it")
             if claim.revision:
-                queued = len(replays.queued(conn, self.spec.name, request.txids))
+                queued = replays.count_queued(conn, self.spec.name, request.txids)
                 log.info(f"Replays not started yet: {queued:,} of {len(request.txids):,}.")

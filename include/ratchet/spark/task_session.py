@@ -1,0 +1,63 @@
+"""One Spark Connect client for all the jobs of a task, because opening one costs as much as a small job."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Mapping
+from contextlib import ExitStack, contextmanager
+from threading import Condition
+from time import monotonic
+
+from pyspark.sql import SparkSession
+
+from ratchet.spark import failure
+from ratchet.spark.engine import Watch, prepared_session, session_for
+from ratchet.spec.pipeline import Pipeline
+from ratchet.transforms.kinds import Kind, kind_of
+
+MAX_AGE_SECONDS = 30
+"""An older client that no job is using is replaced, because its session may have expired during a long commit."""
+
+
+class TaskSession:
+    """Threads can share the session, unless the transform uses DataFrames: then each job borrows its own."""
+
+    def __init__(self, spec: Pipeline, url: str):
+        self._spec, self._url = spec, url
+        self._changed, self._stack = Condition(), ExitStack()
+        self._current: tuple[SparkSession, Watch] | None = None
+        self._code_hash, self._opened_at, self._users = "", 0.0, 0
+
+    @contextmanager
+    def use(self, kafka: Mapping[str, str]) -> Generator[SparkSession]:
+        """Provide a session for one job, as `session_for` does."""
+        if kind_of(self._spec) is Kind.FRAMES:
+            with session_for(self._spec, self._url, kafka) as session:
+                yield session
+            return
+        session, watch = self._acquire(kafka)
+        try:
+            with watch():
+                yield session
+        finally:
+            with self._changed:
+                self._users -= 1
+                self._changed.notify_all()
+
+    def close(self) -> None:
+        self._current = None
+        self._stack.close()
+
+    def _acquire(self, kafka: Mapping[str, str]) -> tuple[SparkSession, Watch]:
+        with self._changed:
+            # A client sends the project's code as it was when the client was opened.
+            while (code_hash := self._spec.code_hash) != self._code_hash and self._users:
+                self._changed.wait()
+            is_old = not self._users and monotonic() - self._opened_at > MAX_AGE_SECONDS
+            if self._current is None or code_hash != self._code_hash or is_old:
+                self.close()
+                # Otherwise the first job to end would switch the loggers back on for the others.
+                self._stack.enter_context(failure.quiet(self._spec.private))
+                self._current = self._stack.enter_context(prepared_session(self._spec, self._url, kafka))
+                self._code_hash, self._opened_at = code_hash, monotonic()
+            self._users += 1
+            return self._current
