@@ -24,7 +24,7 @@ from sqlalchemy.dialects.postgresql import JSONB
 from ratchet.ledger.event_ranges import Coverage, EventRange, overlaps_period, spans_of, widen
 from ratchet.ledger.period import Period
 from ratchet.ledger.rows import Line, Transaction
-from ratchet.ledger.schema import event_ranges, slices, transactions
+from ratchet.ledger.schema import event_ranges, slices, time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_repair_row
 from ratchet.spec.event_time import EventColumn
@@ -93,10 +93,20 @@ def is_known(column: EventColumn) -> ColumnElement[bool]:
 def replayed_by_other_column(
     conn: Connection, pipeline: str, column: EventColumn | None, period: Period, after: int
 ) -> set[int]:
-    """Find the transactions whose current result may come from a backfill of this period by another column."""
+    """Find the transactions whose current result may come from a backfill of this period by another column.
+
+    That includes the Kafka timestamp, if `event_time` was removed in between.
+    """
     is_replaced = exists().where(*_results(pipeline), _T.txid == _E.txid, _T.revision > _E.revision)
     query = select(_E.txid).where(_E.pipeline == pipeline, _E.txid > after, _E.revision > 0, overlaps_period(period))
-    return set(conn.scalars(query.where(_E.time_column != (column.name if column else ""), ~is_replaced)))
+    txids = set(conn.scalars(query.where(_E.time_column != (column.name if column else ""), ~is_replaced)))
+    if column:
+        r = time_ranges.c
+        query = select(_T.txid).join(time_ranges, (r.pipeline == _T.pipeline) & (r.txid == _T.txid))
+        query = query.where(*_results(pipeline), _T.txid > after, r.earliest < period.end, r.latest >= period.start)
+        was_removed = has_row(_E.revision < _T.revision) & ~has_row(_E.revision >= _T.revision)
+        txids.update(conn.scalars(query.where(_T.revision > 0, was_removed)))
+    return txids
 
 
 def were_recorded(conn: Connection, column: EventColumn, row: Transaction, last: int) -> bool:

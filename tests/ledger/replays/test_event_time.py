@@ -95,9 +95,11 @@ def test_routes_with_every_type(load):
 
 
 @slow
-@pytest.mark.parametrize("mistake", [{"at": "at timestamp from shipped"}, {"event_time": "shipped"}])
+@pytest.mark.parametrize(
+    "mistake", [{"at": "at timestamp from shipped"}, {"event_time": "shipped"}, {"event_time": None}]
+)
 def test_wrong_event_time_is_undone_by_the_same_dates(load, mistake):
-    box = load(declare("correct"), [sale(2)], [sale(5)], [sale(9)])
+    box = load(declare("correct"), [Record(sale(2).value, timestamp=day(5))], [sale(5)], [sale(9)])
     box.deploy(declare("wrong", **mistake))
     box.commit([sale(5)])
     scan(box)
