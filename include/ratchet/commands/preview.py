@@ -68,7 +68,7 @@ def preview(
                 known = KnownLogs(pipeline.topics) if pipeline else None
                 offsets = brokers.offsets(spec.source, None, known, *times(spec))
                 work = next_records(ledger, spec, offsets, records)
-    work = _with_current_limits(spec, work)
+    work = _with_current_limits(spec, work, by_offset=offset is not None)
     url = optional_spark_url()
     with ExitStack() as stack:
         stack.enter_context(progress(f"{spec.name}: reading and transforming"))
@@ -82,14 +82,16 @@ def preview(
         print_parts(_format_preview(result))
 
 
-def _with_current_limits(spec: Pipeline, work: SliceWork) -> SliceWork:
+def _with_current_limits(spec: Pipeline, work: SliceWork, *, by_offset: bool = False) -> SliceWork:
     """Add the limits that the next run would apply. A preview by offset also works without a ledger."""
     from ratchet.ledger import migrations
+    from ratchet.operate.preview_ranges import without_erased
     from ratchet.protocol import key_exemptions, row_limits
 
     reports = row_limits.ask(spec, partial(connection_of, spec))
     with suppress(RatchetError), ledger_of_environment() as ledger, ledger.snapshot() as conn:
         migrations.check(conn)
+        work = without_erased(conn, work) if by_offset else work
         work = replace(work, exempt_key_fields=key_exemptions.exempt_fields(conn, spec))
         return replace(work, limits=row_limits.current(conn, spec, reports), ledger_url=ledger.url)
     return replace(work, limits=row_limits.current(None, spec, reports))

@@ -37,3 +37,5 @@ class Baseline:
     """The slice's schema drift in the first of these commits."""
     writers: Mapping[str, Sequence[int]]
     """The slice's writers in that commit, by sink."""
+    has_erased_records: bool = False
+    """Whether the result includes records that have been erased since."""

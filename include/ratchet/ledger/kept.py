@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from sqlalchemy import BigInteger, ColumnElement, Connection, Numeric, any_, cast, func, select, tuple_
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 
-from ratchet.ledger import kept_schemas
+from ratchet.ledger import kept_schemas, record_erasures
 from ratchet.ledger.connection import driver_of
 from ratchet.ledger.manifest import Chunk, Contents, Entry, Manifest
 from ratchet.ledger.schema import SCHEMA, kept_chunks, kept_manifests
@@ -71,9 +71,13 @@ def totals(conn: Connection, pipelines: Sequence[str]) -> dict[str, Totals]:
 
 
 def insert_manifest(conn: Connection, new: Manifest) -> bool:
-    """Store a manifest. Returns False, and deletes the new one's chunks, if the transaction already has another."""
+    """Store a manifest. Returns False, and deletes the new one's chunks, if the transaction already has another.
+
+    The same applies if it has erased records, which the new chunks could contain.
+    """
+    is_erased = record_erasures.count(conn, new.pipeline, new.txid) > 0
     statement = insert(kept_manifests).values(pipeline=new.pipeline, txid=new.txid, **asdict(new.contents))
-    if conn.execute(statement.on_conflict_do_nothing().returning(kept_manifests.c.txid)).first():
+    if not is_erased and conn.execute(statement.on_conflict_do_nothing().returning(kept_manifests.c.txid)).first():
         return True
     existing = manifest(conn, new.pipeline, new.txid)
     in_use = existing.contents.writers if existing else ()

@@ -728,6 +728,25 @@ erasures = Table(
     comment="rows that a person has erased; what stays is verified by what is noted of them here",
 )
 
+record_erasures = Table(
+    "record_erasures",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("txid", BigInteger, primary_key=True),
+    Column("id", BigInteger, Identity(always=True), primary_key=True),
+    Column("source", SmallInteger, nullable=False),
+    Column("offsets", JSONB, nullable=False, comment="{partition: [offset]}"),
+    Column("records", BigInteger, nullable=False),
+    Column("who", Text, nullable=False),
+    Column("reason", Text, nullable=False),
+    _now("at"),
+    Column("replay_step", BigInteger, comment="the commit sequence number of its replay; null until that commits"),
+    Column("completed_at", DateTime(timezone=True), comment="null while it is pending"),
+    Column("cleared_step", BigInteger, comment="the commit sequence number when the key logs were cleared"),
+    Index("record_erasures_pending", "pipeline", postgresql_where="completed_at is null"),
+    comment="the positions of erased kept records; never pruned",
+)
+
 drops = Table(
     "drops",
     metadata,

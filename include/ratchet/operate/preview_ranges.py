@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import UTC, datetime
+from itertools import pairwise
+
+from sqlalchemy import Connection, select
 
 from ratchet.errors import RecordsLost, SettingsError, TopicChanged
+from ratchet.ledger import record_erasures
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.topics import titled
+from ratchet.ledger.schema import topics
+from ratchet.ledger.topics import of_kafka, of_line, titled
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import OffsetRange, SliceToken, SliceWork
 from ratchet.operate.naming import partition_of
@@ -62,6 +67,19 @@ def records_at(
     if offset >= until:
         raise SettingsError(f"{where} is readable only before its last stable offset, {until}")
     return _work(spec, offsets, [offsets.range(internal, offset, min(until, offset + most))], 1)
+
+
+def without_erased(conn: Connection, work: SliceWork) -> SliceWork:
+    """Cut the erased records, which Kafka may still have, out of a preview's ranges."""
+    name, t, parts = work.token.pipeline, topics.c, list[OffsetRange]()
+    for r in work.ranges:
+        logs = select(t.source, t.number).where(t.pipeline == name, t.topic_id == work.topics.ids.get(r.topic))
+        erased, wanted = set[int](), range(r.from_offset, r.until_offset)
+        for source, number in conn.execute(logs).all():
+            erased |= record_erasures.offsets_in(conn, name, source, of_line(number, of_kafka(r.partition)), wanted)
+        cuts = pairwise([r.from_offset - 1, *sorted(erased), r.until_offset])
+        parts += filter(len, (replace(r, from_offset=after + 1, until_offset=until) for after, until in cuts))
+    return replace(work, ranges=tuple(parts))
 
 
 def _work(spec: Pipeline, offsets: TopicOffsets, ranges: list[OffsetRange], txid: int) -> SliceWork:

@@ -9,7 +9,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import counted, name_of
 from ratchet.operate.delivery.abandoned_commits import abandon_if_running
-from ratchet.protocol import claims, direct
+from ratchet.protocol import claims, direct, erasures
 from ratchet.protocol.claims import IsActive
 from ratchet.protocol.commit import move_on
 from ratchet.protocol.compact import compact
@@ -31,6 +31,7 @@ def upkeep(ledger: Ledger, spec: Pipeline, is_active: IsActive, opens: Open = no
     3. Have destinations, which `opens` opens, take what they lack.
     4. Move the head over what was voided, where whoever voided it has not come to that.
     5. Discard what is left of finished epochs.
+    6. Complete the erasures that are delivered.
     """
     # Step 1
     with ledger.begin() as conn:
@@ -56,6 +57,8 @@ def upkeep(ledger: Ledger, spec: Pipeline, is_active: IsActive, opens: Open = no
     swept = chunks.discard_finished(ledger, spec.name) + direct.sweep(ledger, spec, opens)
     if swept:
         yield f"removed the staged files of {counted(swept, 'Spark task attempt')}"
+    # Step 6
+    yield from erasures.complete(ledger, spec)
 
 
 def clean(ledger: Ledger, spec: Pipeline) -> Iterator[str]:

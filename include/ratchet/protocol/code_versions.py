@@ -8,6 +8,7 @@ from typing import Any, cast
 from sqlalchemy import Connection, select
 from sqlalchemy.dialects.postgresql import insert
 
+from ratchet.ledger import record_erasures
 from ratchet.ledger.baseline import EVERY_TOPIC, Baseline, Commit, Routes
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import code_versions, slices, transactions
@@ -55,7 +56,9 @@ def baseline(conn: Connection, spec: Pipeline, txid: int, slice_number: int) -> 
     same_slice = s.pipeline == spec.name, s.txid == txid, s.epoch == rows[0].epoch, s.slice == slice_number
     drift, votes = conn.execute(select(s.drift, s.sinks).where(*same_slice)).first() or (None, None)
     writers = {sink: vote.get("writers", ()) for sink, vote in cast("dict[str, Any]", votes or {}).items()}
-    return Baseline(tuple(commits), tuple(drift or ()), writers)
+    return Baseline(
+        tuple(commits), tuple(drift or ()), writers, bool(record_erasures.outdated(conn, spec.name, txid, txid))
+    )
 
 
 def _columns(conn: Connection, spec: Pipeline, row: Transaction) -> dict[str, dict[str, str]]:

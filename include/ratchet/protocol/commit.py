@@ -22,7 +22,7 @@ from ratchet.errors import (
     RatchetError,
     Refused,
 )
-from ratchet.ledger import steps
+from ratchet.ledger import record_erasures, steps
 from ratchet.ledger.channel import notify
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow, Line, Transaction
@@ -38,7 +38,7 @@ from ratchet.ledger.transactions import (
 )
 from ratchet.ledger.work import Claim, clause, turn_of
 from ratchet.logs import get_logger
-from ratchet.protocol import cutoffs, decoders, direct, orphans, repair, sink_gaps
+from ratchet.protocol import cutoffs, decoders, direct, erasures, orphans, repair, sink_gaps
 from ratchet.protocol.applied import newest_applied
 from ratchet.protocol.committers import Committers
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
@@ -134,6 +134,10 @@ def commit(
                 orphans.discard_finished(ledger, spec.name)
     if isinstance(outcome, Committed):
         direct.sweep(ledger, spec, opens)
+        if claim.revision:
+            with suppress(LedgerUnreachable, DBAPIError):
+                # Maintenance repeats this step.
+                sent = [*sent, *erasures.complete(ledger, spec)]
     return replace(outcome, message="; ".join((outcome.message, *sent)))
 
 
@@ -499,6 +503,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         cutoffs.record_commit(conn, spec, line, now, original)
     if not repaired and now.releases is None:
         sink_gaps.record_replay(conn, spec, line, now)
+        record_erasures.mark_replayed(conn, spec.name, row.txid)
     if now.releases is not None:
         sink_gaps.record_release(conn, spec, line, now)
     notify(conn, spec.name)

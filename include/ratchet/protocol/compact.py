@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from sqlalchemy import Connection, func, select, update
 
-from ratchet.ledger import steps
+from ratchet.ledger import record_erasures, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import pipelines, prunes, targets, transactions
@@ -106,7 +106,8 @@ def step(conn: Connection, pipeline: str, after: int, until: int) -> int:
 def old_until(conn: Connection, line: Line, after: int, age: timedelta, limit: int | None = None) -> int:
     """The last txid before the first one behind `after` that is unfinished, unpublished, or committed less long ago.
 
-    Of what is pruned that is known for each prune alone. The search ends at `limit`.
+    Of what is pruned that is known for each prune alone. The search ends at `limit`, and before a transaction whose
+    replay an erasure awaits.
     """
     c, p = transactions.c, prunes.c
     limit = line.head if limit is None else limit
@@ -125,4 +126,6 @@ def old_until(conn: Connection, line: Line, after: int, age: timedelta, limit: i
     )
     first = conn.execute(select(func.least(left.scalar_subquery(), gone.scalar_subquery()))).scalar_one()
     published = min(limit, steps.published_until(conn, line) if line.step else line.head)
+    if awaited := record_erasures.unreplayed(conn, line.pipeline):
+        published = min(published, awaited.first - 1)
     return published if first is None else min(published, first - 1)

@@ -10,7 +10,7 @@ from functools import cached_property
 from sqlalchemy import Connection, case, func, select
 
 from ratchet.errors import NotRevisable, RecordsLost, ReplayLoss, TopicChanged
-from ratchet.ledger import letters, steps, topic_rows
+from ratchet.ledger import letters, record_erasures, steps, topic_rows
 from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import events, losses, ranges, slices, topics, transactions
@@ -171,6 +171,9 @@ class Eligibility:
         refusal = self._first([txid], self._outside_history, self._erased).get(txid)
         if problem := refusal.message if refusal else self._committer(txid):
             raise NotRevisable(f"{name}: {problem}" + (f". To load them, {export}" if txid <= self.line.head else ""))
+        if record_erasures.outdated(self.conn, name, txid, txid):
+            problem = "has erased records that may be among its dead letters, so it needs a replay first"
+            raise NotRevisable(f"{name}: transaction {txid} {problem}{self.advice(txid)}")
         applied = newest_whole(self.conn, name, txid, State.COMMITTED)
         if applied is None:
             raise NotRevisable(f"{name}: transaction {txid} is voided, so it has no dead letters{self.advice(txid)}")
@@ -253,9 +256,14 @@ class Eligibility:
         return {txid: declared if txid <= declared else anywhere for txid in old if txid not in complete}
 
     def _erased(self, txids: Sequence[int]) -> _Findings:
-        erased = erasures.affected_txids(self.conn, self.spec.name, txids[0], txids[-1])
+        erased = self._with_erasures(txids[0], txids[-1])
         problem = f"some of its rows were erased, and a replay would restore them; {_REMAINS}"
         return ((txid, Reason.ERASED, f"transaction {txid}: {problem}") for txid in txids if txid in erased)
+
+    def _with_erasures(self, first: int, last: int) -> set[int]:
+        """Select the transactions whose input, in the ledger or in Kafka, still has erased data."""
+        span = self.conn, self.spec.name, first, last
+        return {*erasures.affected_txids(*span), *record_erasures.unreadable(*span)}
 
     def _unrouted(self, txids: Sequence[int]) -> _Findings:
         for txid, (topic, sink) in unrouted_rows(self.conn, self.spec, self.line, txids).items():
@@ -377,7 +385,7 @@ class Eligibility:
         # Every replay asks this, so it avoids reading the whole gap. History is always lost oldest first.
         span = range(gap.first, gap.last + 1)
         oldest = self._first([gap.first], self._outside_history)
-        erased = erasures.affected_txids(self.conn, self.spec.name, gap.first, gap.last)
+        erased = self._with_erasures(gap.first, gap.last)
         may_lack = self._offsets and offline.needs_kafka(self.conn, self.spec.name, span)
         deleted = self._first(span if may_lack and any(self._beginning.values()) else [gap.first], self._deleted)
         return gap & Txids.of((*oldest, *erased, *deleted, *self._failed(span, accept_loss=True)))

@@ -40,6 +40,8 @@ class Prepared:
     private: bool = False
     """Whether an answer must not show values."""
     before: Mapping[str, int] = field(default_factory=dict[str, int])
+    erased: int = 0
+    """The number of records that were erased from the transaction. They must not make a ratio worse."""
 
     def rows(self, sink: str) -> int:
         """How many rows the transaction has in one sink with those that the votes name."""
@@ -78,10 +80,10 @@ class MaxDeadLetters(Gate, frozen=True):
         return self.title
 
     def ask(self, conn: Connection, of: Prepared) -> Answer:
-        dead = of.rows(DEAD_LETTERS)
-        ratio = dead / of.records if of.records else 0.0
-        why = f"{dead:,} of {of.records:,} records are dead letters, {ratio:.4g}; the limit is {self.ratio:.4g}"
-        return {"yes": ratio <= self.ratio, "why": why, "dead_letters": dead, "records": of.records, "ratio": ratio}
+        dead, records = of.rows(DEAD_LETTERS), of.records + of.erased
+        ratio = dead / records if records else 0.0
+        why = f"{dead:,} of {records:,} records are dead letters, {ratio:.4g}; the limit is {self.ratio:.4g}"
+        return {"yes": ratio <= self.ratio, "why": why, "dead_letters": dead, "records": records, "ratio": ratio}
 
 
 class MaxChange(Gate, frozen=True):
@@ -128,7 +130,14 @@ class MaxChange(Gate, frozen=True):
             f"{self.sink} has {rows:,} rows from {of.records:,} records, {now:.4g} per record; the median of the last "
             f"{len(before)} transactions is {usual:.4g}, so the allowed range is {least:.4g} to {greatest:.4g}"
         )
-        return {"yes": least <= now <= greatest, "why": why, "median": usual, "transactions": len(before), **numbers}
+        adjusted = (rows + usual * of.erased) / (of.records + of.erased)
+        return {
+            "yes": least <= adjusted <= greatest,
+            "why": why,
+            "median": usual,
+            "transactions": len(before),
+            **numbers,
+        }
 
     def _rows_per_record(self, conn: Connection, of: Prepared) -> list[float]:
         c = transactions.c

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import Connection, Select, delete, func, insert, literal, select
 from sqlalchemy.dialects import postgresql
 
+from ratchet.ledger.requests import among
 from ratchet.ledger.schema import destinations, exchanged
 from ratchet.ledger.work import Relation
 
@@ -46,3 +48,8 @@ def forget(conn: Connection, pipeline: str, table: Relation, until: int) -> None
     """Delete the keys logged up to txid `until`. They are no longer needed once those deltas are compacted."""
     c, (schema, name) = exchanged.c, table
     conn.execute(delete(exchanged).where(c.pipeline == pipeline, c.schema == schema, c.name == name, c.txid <= until))
+
+
+def forget_txids(conn: Connection, pipeline: str, txids: Sequence[int]) -> None:
+    """Delete the keys that any sink has logged for these transactions."""
+    conn.execute(delete(exchanged).where(exchanged.c.pipeline == pipeline, among(exchanged.c.txid, txids)))

@@ -58,6 +58,8 @@ def test_erase_needs_a_reason_and_confirmation(ledger, log, ratchet):
         "beyond": 0,
         "recorded": None,
         "cascaded": {},
+        "topics": {},
+        **{name: [] for name in ("replays", "stale", "pending", "warnings", "problems")},
         "dry_run": False,
     }
     assert len(appended(ledger)) == 18 and ratchet("verify", "line")[0] == 0

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from sqlalchemy import Connection, delete, exists, func, insert, select
 
 from ratchet.errors import IllegalMove
-from ratchet.ledger import history, kept, kept_copies, steps
+from ratchet.ledger import history, kept, kept_copies, record_erasures, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import (
@@ -155,7 +155,7 @@ def _warnings(conn: Connection, line: Line) -> Iterator[str]:
         yield f"The drop includes {counted(totals.records, 'kept record')}, which Kafka may no longer have."
     if line.cutoff:
         yield "The closed periods are forgotten, so a new pipeline loads their late records and closes them again."
-    if erasures.affected_txids(conn, line.pipeline, 1, line.head):
+    if erasures.affected_txids(conn, line.pipeline, 1, line.head) or record_erasures.txids(conn, line.pipeline):
         yield "The erasures are forgotten, so a new pipeline restores the erased rows if it reads their records."
 
 

@@ -11,13 +11,13 @@ from sqlalchemy import ColumnElement, Connection, func, select, text
 from sqlalchemy.exc import DataError, DBAPIError, IntegrityError, ProgrammingError
 
 from ratchet.errors import IllegalMove, SettingsError
-from ratchet.ledger import history, periods, steps
+from ratchet.ledger import history, kept, periods, record_erasures, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows, read_line, read_transaction
 from ratchet.ledger.work import counted
-from ratchet.operate.deletion.remaining_copies import RemainingCopy, direct_removal, remaining_copies
+from ratchet.operate.deletion.remaining_copies import RemainingCopy, direct_removal, kept_records_name, remaining_copies
 from ratchet.operate.migration.removed_sinks import removed_sinks
 from ratchet.operate.naming import TOPIC, resolve_partition
 from ratchet.protocol import replays
@@ -30,6 +30,7 @@ from ratchet.sinks.schema import validation
 from ratchet.sinks.types import TXID
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.values.spans import spans
+from ratchet.values.txids import Txids
 
 MOVE = "erase"
 """The action's name in the history."""
@@ -51,6 +52,21 @@ class Erased:
     """The rows that foreign keys or triggers of an existing table delete, by table."""
     recorded: Literal["checked", "unchecked"] | None = None
     """Set by `--deleted`, which deletes nothing. If the store is unchecked, `rows` counts whole transactions."""
+    topics: dict[str, int] = field(default_factory=dict[str, int])
+    """The erased records by topic. This and the following fields apply to kept records, which `rows` then counts."""
+    replays: tuple[int, ...] = ()
+    stale: tuple[int, ...] = ()
+    """The replays that also apply other code than their transactions were committed with."""
+    pending: tuple[str, ...] = ()
+    """What this erasure and earlier ones still wait for."""
+    warnings: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
+    """The reasons why some rows stay in the sinks."""
+
+
+def describe_copies(result: Erased) -> list[str]:
+    lines = [f"  {copy.location} ({copy.kind}): {copy.removal}" for copy in result.copies]
+    return ["Copies may remain in these locations:", *lines] if lines else []
 
 
 def lines_of(result: Erased) -> list[str]:
@@ -81,9 +97,7 @@ def lines_of(result: Erased) -> list[str]:
         f"{prefix}: a foreign key or trigger also deletes {counted(rows, 'row')} in {table}"
         for table, rows in result.cascaded.items()
     ]
-    if result.copies:
-        lines.append("Copies may remain in these locations:")
-        lines += [f"  {copy.location} ({copy.kind}): {copy.removal}" for copy in result.copies]
+    lines += describe_copies(result)
     if result.beyond:
         lines.append(
             f"{counted(result.beyond, 'transaction or replay is', 'transactions and replays are')} not committed "
@@ -164,6 +178,11 @@ def record(
 ) -> Erased:
     """Record an erasure in the ledger and its history. The caller has called `lock_rows`."""
     check_published(conn, spec.name, erased.keys())
+    if awaited := record_erasures.unreplayed(conn, spec.name) & Txids.of(erased):
+        raise IllegalMove(
+            f"{spec.name}: an erasure of kept records awaits the replay of {spans(awaited)}, which this command would "
+            f"rule out; nothing was erased. Try again when `ratchet status {spec.name}` shows no pending erasure."
+        )
     steps.clear_refusals(conn, spec.name)
     # Lock the transactions last, because a begin task that replays one waits for its row.
     for txid in sorted(txid for txid in erased if txid > line.pruned):
@@ -239,6 +258,11 @@ def _erasable_sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str
     if name not in sinks:
         raise SettingsError(f"{spec.name}: there is no sink {name!r}; it has {', '.join(sinks)}")
     target = sinks[name]
+    if not isinstance(target, Kept) and not target.is_direct and kept.totals(conn, [spec.name]):
+        raise SettingsError(
+            f"{spec.name}: {name} has no individual rows to erase. Run `ratchet erase {spec.name} "
+            f"{kept_records_name(spec)} COLUMN=VALUE --reason …`, which updates every sink."
+        )
     if target.is_direct:
         raise SettingsError(
             f"{spec.name}: the rows of {name} are only in {target.destinations[0].address}, so nothing was erased. "

@@ -9,9 +9,9 @@ from typing import Literal
 from sqlalchemy import Connection, exists, func, select
 
 from ratchet.destinations.kafka.config import COMPACTION_ADVICE, TRUNCATE_ADVICE
-from ratchet.ledger import history, steps
+from ratchet.ledger import history, kept, steps
 from ratchet.ledger.rows import DestinationRow, Line
-from ratchet.ledger.schema import chunks, events
+from ratchet.ledger.schema import SCHEMA, chunks, events
 from ratchet.operate.migration.removed_sinks import RemovedSink, removed_sinks
 from ratchet.protocol.committers import DETAIL
 from ratchet.sinks import retention
@@ -20,6 +20,8 @@ from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.quoting import command_for, shell_word, sql_name
+
+KEPT_RECORDS = "kept_records"
 
 
 @dataclass(frozen=True)
@@ -38,14 +40,35 @@ def remaining_copies(conn: Connection, spec: Pipeline, line: Line, erased: Sink)
     for sink in sinks.values():
         if sink.name != erased.name:
             yield RemainingCopy("sink", sink.name, _from_sink(spec, sink))
-    for removed in removed_sinks(conn, spec):
-        if removed.name != erased.name:
-            yield RemainingCopy("sink", removed.name, f"The spec no longer declares it. {_from_removed(spec, removed)}")
+    yield from (copy for copy in in_removed_sinks(conn, spec) if copy.location != erased.name)
+    if kept.totals(conn, [spec.name]):
+        command = f"ratchet erase {spec.name} {kept_records_name(spec)} COLUMN=VALUE --reason …"
+        removal = f"Run `{command}`. If you run it first, it also updates every sink, and replays stay possible."
+        yield RemainingCopy("database", "the kept records", removal)
     for destination in steps.destinations_of(conn, spec.name):
-        yield _in_destination(conn, destination, sinks.get(destination.sink), erased)
+        yield in_destination(conn, destination, sinks.get(destination.sink), erased.name)
+    yield from outside_sinks(conn, spec, line)
+
+
+def kept_records_name(spec: Pipeline) -> str:
+    """Return the argument that selects the kept records. A sink with the usual name takes precedence."""
+    return f"{SCHEMA}.{KEPT_RECORDS}" if any(sink.name == KEPT_RECORDS for sink in spec.sinks) else KEPT_RECORDS
+
+
+def in_removed_sinks(conn: Connection, spec: Pipeline) -> Iterator[RemainingCopy]:
+    for removed in removed_sinks(conn, spec):
+        yield RemainingCopy("sink", removed.name, f"The spec no longer declares it. {_from_removed(spec, removed)}")
+
+
+def outside_sinks(
+    conn: Connection, spec: Pipeline, line: Line, *, is_replayed: bool = False
+) -> Iterator[RemainingCopy]:
+    """List the committers' tables, the topics, the backups and the logs."""
     for function in _committers(conn, spec):
-        location = f"the tables that {function} writes"
-        yield RemainingCopy("database", location, "Delete the rows there directly. An erasure calls no committer.")
+        removal = "Delete the rows there directly. An erasure calls no committer."
+        if is_replayed and any(each.function == function for each in spec.committers):
+            removal = "The replays call the committer. Delete any rows that it leaves there."
+        yield RemainingCopy("database", f"the tables that {function} writes", removal)
     for topic in line.topics.names:
         removal = f"Produce a tombstone for each key. {COMPACTION_ADVICE}" if spec.source.compacted else TRUNCATE_ADVICE
         yield RemainingCopy("source", topic, removal)
@@ -105,7 +128,7 @@ def _from_sink(spec: Pipeline, sink: Sink) -> str:
     )
 
 
-def _in_destination(conn: Connection, row: DestinationRow, sink: Sink | None, erased: Sink) -> RemainingCopy:
+def in_destination(conn: Connection, row: DestinationRow, sink: Sink | None, erased: str) -> RemainingCopy:
     declared = next((each for each in (sink.destinations if sink else ()) if each.address == row.destination), None)
     if sink is None or declared is None:
         removal = "The spec no longer declares it. Delete the rows and their old versions there directly."
@@ -116,7 +139,7 @@ def _in_destination(conn: Connection, row: DestinationRow, sink: Sink | None, er
         return RemainingCopy("destination", row.destination, removal)
     advice = [] if row.is_attached else ["It is detached."]
     command = None
-    if sink.name != erased.name:
+    if sink.name != erased:
         advice.append(f"First remove the data from sink {sink.name}.")
     if sink.is_direct:
         if steps.unpublished(conn, row.pipeline, row.destination):

@@ -12,7 +12,7 @@ from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.direct import Staged
 from ratchet.destinations.port import Destination, Mark
 from ratchet.errors import StageMismatch
-from ratchet.ledger import destination_gaps, schema, steps
+from ratchet.ledger import destination_gaps, record_erasures, schema, steps
 from ratchet.ledger.connection import driver_of
 from ratchet.ledger.gaps import GapCause
 from ratchet.ledger.refusals import Skip
@@ -134,6 +134,12 @@ def _puts(conn: Connection, target: DestinationRow, sink: Sink, line: Line, afte
             f"{target.pipeline}: {target.destination} is at commit sequence number {after} of {last.step}, but the "
             f"keys changed by transaction {lost} are no longer known because the deltas up to {line.compacted} were "
             f"compacted; nothing was sent. Run `{_rebuild_command(target)}` to send the full state."
+        )
+    # An attached destination whose recorded position is later has just been served by another process.
+    if (target.step <= after or not target.is_attached) and after < record_erasures.cleared_step(conn, target.pipeline):
+        raise StageMismatch(
+            f"{target.pipeline}: {target.destination} is at commit sequence number {after}, before an erasure whose "
+            f"keys are no longer known; nothing was sent. Run `{_rebuild_command(target)}` to send the full state."
         )
     newest = {commit.txid: commit.revision for commit in commits if not commit.adds_keys}
     # The keys of replaced revisions are logged separately from the deltas.

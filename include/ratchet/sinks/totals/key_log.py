@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from sqlalchemy import BigInteger, Connection, FromClause, Insert, insert, literal, select, update
 
+from ratchet.ledger.requests import among
 from ratchet.sinks.totals.sink import Totals
 
 COUNT = "logged_keys"
@@ -30,3 +33,12 @@ def take_over(conn: Connection, totals: Totals, commit: Commit) -> int:
     """Assign the entries of migrations to a commit, and return their number."""
     pending = update(totals.delta).where(totals.delta.c._txid == MIGRATION[0])
     return conn.execute(pending.values(_txid=commit[0], _writer=writer_of(commit))).rowcount
+
+
+def forget_deleted(conn: Connection, totals: Totals, txids: Sequence[int]) -> None:
+    """Delete all entries of the groups that these transactions have logged and that no longer exist."""
+    log, keys = totals.delta, totals.key_names
+    logged = select(*log.c[*keys]).where(among(log.c._txid, txids))
+    deleted = logged.except_(select(*totals.target.c[*keys])).subquery("_deleted")
+    # Totals with a destination have no null keys.
+    conn.execute(log.delete().where(*(log.c[name] == deleted.c[name] for name in keys)))

@@ -39,6 +39,11 @@ class Loss:
         is_same = any(math.isclose(self.total, each, rel_tol=1e-12) for each in self.stored_totals)
         return self.records > 0 and not (self.is_refuted or is_same)
 
+    @property
+    def is_part_of_total(self) -> bool:
+        """Whether `total` is a committed sum without some records. A wrong scale would differ by a factor of ten."""
+        return any(0.11 < self.total / each < 1.0 for each in self.stored_totals if each)
+
 
 def absent(old: Field, new: Field) -> Cause:
     holder = "it" if old.name == new.name else f"column {old.name}"
@@ -103,7 +108,14 @@ def combine_losses(losses: Iterable[Loss]) -> tuple[Loss, ...]:
 def check(work: SliceWork, losses: Sequence[Loss], drift: Sequence[Drift]) -> None:
     """Raise ReplayLoss if the tasks of a replayed slice have found a loss, or if its drift shows one."""
     losses = [each for each in losses if each.stops_replay]
-    if work.baseline is None or not (losses := (losses or list(_vanished(work.baseline, drift)))[:_LISTED]):
+    if work.baseline is None:
+        return
+    if work.baseline.has_erased_records:
+        # The committed drift and sums describe other records than the replay has read.
+        losses = [each for each in losses if not each.is_part_of_total]
+    else:
+        losses = losses or list(_vanished(work.baseline, drift))
+    if not (losses := losses[:_LISTED]):
         return
     pipeline, txid = work.token.pipeline, work.token.txid
     problems = "; ".join(f"{each.problem}, in {counted(each.records, 'record')} ({each.example})" for each in losses)

@@ -1,0 +1,117 @@
+"""The permanent record of erased kept records. It has positions and counts, but no values.
+
+An entry is replayed once the sinks have lost its records, and complete once the destinations and key logs have too.
+A transaction with an entry is never read from Kafka again. Callers that change entries hold the pipeline's lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from sqlalchemy import ColumnElement, Connection, exists, func, select
+
+from ratchet.ledger.schema import kept_manifests, pipelines
+from ratchet.ledger.schema import record_erasures as table
+from ratchet.values.txids import Txids
+
+Position = tuple[int, int]
+"""A record's pipeline-wide partition number and its offset."""
+
+_c = table.c
+_IS_PENDING = _c.completed_at.is_(None)
+_IS_UNREPLAYED = _c.replay_step.is_(None)
+_IS_KEPT = exists().where(kept_manifests.c.pipeline == _c.pipeline, kept_manifests.c.txid == _c.txid)
+
+
+@dataclass(frozen=True)
+class Entry:
+    """An incomplete erasure. `step` is the commit sequence number of its replay, or None before that commits."""
+
+    txid: int
+    step: int | None
+
+
+def record(
+    conn: Connection, pipeline: str, txid: int, source: int, positions: Collection[Position], who: str, reason: str
+) -> None:
+    offsets: dict[str, list[int]] = {}
+    for partition, offset in sorted(positions):
+        offsets.setdefault(str(partition), []).append(offset)
+    values = {"source": source, "records": len(positions), "offsets": offsets, "who": who, "reason": reason}
+    conn.execute(table.insert().values(pipeline=pipeline, txid=txid, **values))
+
+
+def txids(conn: Connection, pipeline: str) -> Txids:
+    """Return the transactions from which records were ever erased."""
+    return _txids(conn, pipeline)
+
+
+def unreplayed(conn: Connection, pipeline: str) -> Txids:
+    """Return the transactions that await their replay. Retention must not pass them."""
+    return _txids(conn, pipeline, _IS_PENDING, _IS_UNREPLAYED)
+
+
+def outdated(conn: Connection, pipeline: str, first: int, last: int) -> Txids:
+    """Return the transactions whose committed rows and dead letters still include erased records."""
+    return _txids(conn, pipeline, _c.txid.between(first, last), _IS_UNREPLAYED)
+
+
+def unreadable(conn: Connection, pipeline: str, first: int, last: int) -> Txids:
+    """Return the transactions that have erased records, and whose other records are no longer kept."""
+    return _txids(conn, pipeline, _c.txid.between(first, last), ~_IS_KEPT)
+
+
+def count(conn: Connection, pipeline: str, txid: int, *, unreplayed_only: bool = False) -> int:
+    """Count a transaction's erased records."""
+    query = select(func.sum(_c.records)).where(_c.pipeline == pipeline, _c.txid == txid)
+    return int(conn.scalar(query.where(_IS_UNREPLAYED) if unreplayed_only else query) or 0)
+
+
+def offsets_in(conn: Connection, pipeline: str, source: int, partition: int, wanted: range) -> set[int]:
+    """Return the erased offsets in a range of one partition."""
+    query = select(_c.offsets[str(partition)]).where(_c.pipeline == pipeline, _c.source == source)
+    lists = conn.scalars(query, execution_options={"yield_per": 10})
+    return {offset for offsets in lists for offset in offsets or () if offset in wanted}
+
+
+def with_pending(conn: Connection, names: Sequence[str]) -> set[str]:
+    """Select the pipelines that have an incomplete erasure."""
+    return set(conn.scalars(select(_c.pipeline).where(_c.pipeline.in_(names), _IS_PENDING).distinct()))
+
+
+def awaits_only_delivery(conn: Connection, pipeline: str) -> bool:
+    """Return whether there are incomplete erasures, and all of them are replayed."""
+    return bool(conn.scalar(select(func.bool_and(~_IS_UNREPLAYED)).where(_c.pipeline == pipeline, _IS_PENDING)))
+
+
+def incomplete(conn: Connection, pipeline: str) -> list[Entry]:
+    query = select(_c.txid, _c.replay_step).where(_c.pipeline == pipeline, _IS_PENDING)
+    return [Entry(*row) for row in conn.execute(query)]
+
+
+def mark_replayed(conn: Connection, pipeline: str, txid: int) -> None:
+    """Record a full replay that has just been committed. The erasure has fenced every replay that began before it."""
+    step = select(pipelines.c.step).where(pipelines.c.pipeline == pipeline).scalar_subquery()
+    statement = table.update().where(_c.pipeline == pipeline, _c.txid == txid, _IS_UNREPLAYED)
+    conn.execute(statement.values(replay_step=step, completed_at=None))
+
+
+def abandon(conn: Connection, pipeline: str, txid: int) -> None:
+    """Stop waiting for a replay that has become impossible."""
+    statement = table.update().where(_c.pipeline == pipeline, _c.txid == txid, _IS_PENDING, _IS_UNREPLAYED)
+    conn.execute(statement.values(completed_at=func.clock_timestamp()))
+
+
+def mark_complete(conn: Connection, pipeline: str, cleared_step: int) -> None:
+    statement = table.update().where(_c.pipeline == pipeline, _IS_PENDING)
+    conn.execute(statement.values(completed_at=func.clock_timestamp(), cleared_step=cleared_step))
+
+
+def cleared_step(conn: Connection, pipeline: str) -> int:
+    """Return the last commit sequence number whose logged keys an erasure may have deleted."""
+    return conn.scalar(select(func.max(_c.cleared_step)).where(_c.pipeline == pipeline)) or 0
+
+
+def _txids(conn: Connection, pipeline: str, *conditions: ColumnElement[bool]) -> Txids:
+    return Txids.of(conn.scalars(select(_c.txid).where(_c.pipeline == pipeline, *conditions).distinct()))

@@ -1,0 +1,255 @@
+"""`ratchet erase NAME kept_records`: remove matching kept records, and queue the replays that update the sinks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from types import MappingProxyType
+
+import numpy as np
+import pyarrow as pa
+from sqlalchemy import Connection, func
+
+from ratchet.errors import IllegalMove, NotRevisable, SettingsError
+from ratchet.ledger import history, kept, kept_copies, record_erasures, steps
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.record_erasures import Position
+from ratchet.ledger.rows import Line, Transaction
+from ratchet.ledger.schema import transactions
+from ratchet.ledger.states import State
+from ratchet.ledger.transactions import is_row, lock_pipeline, lock_rows, move, read_line, read_transaction
+from ratchet.ledger.work import clause, counted
+from ratchet.operate.deletion.erase import MOVE, Erased, describe_copies
+from ratchet.operate.deletion.record_conditions import Conditions
+from ratchet.operate.deletion.record_copies import copies_after
+from ratchet.operate.deletion.record_search import Search
+from ratchet.operate.deletion.remaining_copies import KEPT_RECORDS
+from ratchet.operate.replays.advice import lookup_warning
+from ratchet.operate.snapshot.versions import summaries
+from ratchet.protocol import erasures, orphans, replays
+from ratchet.protocol.eligibility import Eligibility, Reason
+from ratchet.protocol.offsets.generations import source_of
+from ratchet.sinks.schema import validation
+from ratchet.source.kept import writer
+from ratchet.spec.pipeline import Pipeline
+from ratchet.values.endpoint import Endpoint
+from ratchet.values.spans import spans
+from ratchet.values.txids import Txids
+
+_PERMANENT = Reason.PRUNED, Reason.MERGED, Reason.EXPIRED, Reason.ERASED
+"""No operator can remove these obstacles, so refusing the erasure would only preserve the records."""
+_FENCED = "kept records were erased, so a new replay replaces it"
+
+
+def erase_records(
+    ledger: Ledger,
+    spec: Pipeline,
+    key: Mapping[str, str],
+    reason: str,
+    who: str,
+    say: Callable[[str], None] = lambda _: None,
+    *,
+    endpoints: Mapping[str, Endpoint] = MappingProxyType({}),
+    dry_run: bool = False,
+    confirm: Callable[[Erased], object] | None = None,
+) -> Erased:
+    """Erase the kept records that match every condition of `key`, in one database transaction.
+
+    The replays of earlier erasures that were cancelled or given up are queued again. `confirm` gets the plan before
+    anything changes, and may raise an exception to stop it.
+
+    Raises:
+        SettingsError: A condition or the reason is invalid, or the spec is not migrated.
+        IllegalMove: The match is ambiguous, or a record also has other customers' rows.
+        NotRevisable: A replay is not possible until the operator removes an obstacle.
+        KeptRecordsDamaged: A transaction could not be searched.
+    """
+    with ledger.snapshot() as conn:
+        line = _checked(conn, spec, read_line(conn, spec.name))
+        if not (kept.totals(conn, [spec.name]) or record_erasures.txids(conn, spec.name)):
+            raise IllegalMove(f"{spec.name}: the pipeline has no kept records. Name a sink to erase its rows.")
+    conditions = Conditions.parse(spec, line.topics, key)
+    conditions.check_reason(reason)
+    search = Search(ledger, spec, line, conditions, endpoints, say)
+    search.run()
+    _check_matches(search)
+    with ledger.snapshot() as conn:
+        search.keep_needed_deletions(conn, Txids.of(_replays(conn, search)[1]))
+        wanted, impossible = _replays(conn, search)
+        plan = _plan(conn, search, tuple(key), wanted, impossible)
+    if dry_run:
+        return plan
+    if confirm and (wanted or impossible):
+        confirm(plan)
+    with ledger.begin() as conn:
+        # The chunks of an unfinished copy from Kafka could not be searched.
+        kept_copies.reset(conn, spec.name)
+        _apply(conn, search, plan, impossible, reason, who, say)
+    orphans.discard_finished(ledger, spec.name)
+    erasures.complete(ledger, spec)
+    with ledger.snapshot() as conn:
+        return replace(plan, dry_run=False, pending=_pending(conn, spec))
+
+
+def summarize(result: Erased) -> list[str]:
+    """Describe the matches and their consequences."""
+    erased, queued = ("would erase", "would queue") if result.dry_run else ("erased", "queued")
+    lines = [f"up to transaction {result.head}, there is no kept record to erase for these conditions"]
+    if result.rows:
+        topics = ", ".join(f"{count:,} from topic {topic}" for topic, count in result.topics.items())
+        lines = [f"{erased} {counted(sum(result.rows.values()), 'kept record')} of {spans(result.rows)} ({topics})"]
+    if result.replays:
+        lines.append(f"{queued} a replay of {spans(result.replays)}, which updates the sinks and destinations")
+    lines += [*(f"WARNING: {each}" for each in result.warnings), *(f"INCOMPLETE: {each}" for each in result.problems)]
+    return [f"{result.pipeline}: {line}" for line in lines]
+
+
+def lines_of(result: Erased) -> list[str]:
+    """Format the result without the erased values."""
+    state = [f"ERASURE PENDING: {each}" for each in result.pending]
+    state = state or ([] if result.rows or result.problems else ["no erasure is pending"])
+    lines = [*summarize(result), *(f"{result.pipeline}: {each}" for each in state), *describe_copies(result)]
+    return [*lines, "this was a dry run: nothing was changed"] if result.dry_run else lines
+
+
+def _checked(conn: Connection, spec: Pipeline, line: Line | None) -> Line:
+    if line is None:
+        raise IllegalMove(f"pipeline {spec.name} is not in the ledger")
+    if mismatch := validation.find_mismatch(conn, spec):
+        raise SettingsError(f"{spec.name}: nothing was erased: {mismatch}")
+    return line
+
+
+def _check_matches(search: Search) -> None:
+    name, conditions, topics = search.spec.name, search.conditions, search.by_topic()
+    if search.mixed.count:
+        raise IllegalMove(
+            f"{name}: {counted(search.mixed.count, 'matching record also has', 'matching records also have')} rows "
+            "that do not match, so nothing was erased. Produce the other rows again, and erase each whole record by "
+            f"position: {search.mixed.describe(search.line.topics)}"
+        )
+    if conditions.offset is not None and len(search.matches) > 1:
+        raise IllegalMove(f"{name}: {spans(search.by_txid())} have this offset, so nothing was erased. Add _txid=N.")
+    if search.spec.routes and len(topics) > 1 and not conditions.topics:
+        raise IllegalMove(
+            f"{name}: records of several routes match, so nothing was erased. If the value means the same customer "
+            f"in each, add _topic={','.join(topics)}; otherwise name one topic."
+        )
+
+
+def _replays(conn: Connection, search: Search) -> tuple[list[int], dict[int, Reason]]:
+    """Return the transactions to replay, and those that can never be replayed. Raises NotRevisable for any other."""
+    spec = search.spec
+    earlier = record_erasures.unreplayed(conn, spec.name)
+    stopped = earlier - erasures.in_progress(conn, spec.name, list(earlier))
+    txids = sorted({*stopped, *(each.txid for each in search.matches)})
+    line = _checked(conn, spec, read_line(conn, spec.name))
+    refusals = Eligibility(conn, spec, line, selected=txids).refusals(txids, allow_repairs=False) if txids else {}
+    if blocked := sorted(txid for txid, each in refusals.items() if each.reason not in _PERMANENT):
+        raise NotRevisable(
+            f"{spec.name}: nothing was erased, because {spans(blocked)} cannot be replayed: "
+            f"{clause(refusals[blocked[0]].message)}."
+        )
+    return [txid for txid in txids if txid not in refusals], {txid: each.reason for txid, each in refusals.items()}
+
+
+def _plan(
+    conn: Connection, search: Search, columns: tuple[str, ...], wanted: Sequence[int], impossible: Mapping[int, Reason]
+) -> Erased:
+    spec, line = search.spec, search.line
+    warnings = list(lookup_warning(spec)) if wanted else []
+    if stale := tuple(summaries(conn, spec, wanted, only_stale=True)):
+        warnings.append(
+            f"the replays also apply code version {spec.code_hash} to all other records of {spans(stale)}. Preview "
+            f"that with `ratchet replay {spec.name} --from {stale[0]} --to {stale[-1]} --dry-run`"
+        )
+    problems = tuple(
+        f"the sinks keep the rows of {spans([txid for txid in impossible if impossible[txid] is cause])}, which "
+        f"cannot be replayed because {cause.value}"
+        for cause in dict.fromkeys(impossible.values())
+    )
+    return Erased(
+        spec.name,
+        KEPT_RECORDS,
+        columns,
+        {txid: len(positions) for txid, positions in search.by_txid().items()},
+        line.head,
+        line.last_txid - line.head,
+        dry_run=True,
+        copies=tuple(copies_after(conn, search, Txids.of(impossible))),
+        topics=search.by_topic(),
+        replays=tuple(wanted),
+        stale=stale,
+        pending=_pending(conn, spec),
+        warnings=tuple(warnings),
+        problems=problems,
+    )
+
+
+def _pending(conn: Connection, spec: Pipeline) -> tuple[str, ...]:
+    return tuple(each.message for each in erasures.pending(conn, spec.name, spec))
+
+
+def _apply(
+    conn: Connection,
+    search: Search,
+    plan: Erased,
+    impossible: Mapping[int, Reason],
+    reason: str,
+    who: str,
+    say: Callable[[str], None],
+) -> None:
+    spec, name, matches = search.spec, search.spec.name, search.by_txid()
+    # Replays and expiry wait while the chunks are rewritten, but new transactions can commit.
+    lock_rows(conn, name)
+    for txid, positions in matches.items():
+        say(f"{name}: rewriting transaction {txid}")
+        _remove(conn, name, txid, positions)
+    lock_pipeline(conn, name)
+    wanted, refused = _replays(conn, search)
+    if refused.keys() != impossible.keys():
+        raise _changed(name)
+    for txid, positions in matches.items():
+        detail = {"why": reason, "sink": KEPT_RECORDS, "columns": sorted(plan.columns), "rows": len(positions)}
+        history.record(conn, read_transaction(conn, name, txid, lock=True), who=who, move=MOVE, detail=detail)
+        record_erasures.record(conn, name, txid, source_of(conn, name, txid), positions, who, reason)
+    for txid in impossible:
+        record_erasures.abandon(conn, name, txid)
+    fenced = [_fence(conn, row, who) for row in replays.running(conn, name, list(matches))]
+    replays.enqueue(conn, spec, wanted, who, reason)
+    for row in (each for each in fenced if each.txid not in impossible):
+        # The new replay takes over the operator's decisions about the one that it replaces.
+        if row.may_lose_values and row.code_hash == spec.code_hash:
+            replays.enqueue(conn, spec, [row.txid], who, reason, accept_loss=True)
+        if row.cutoff is None and read_transaction(conn, name, row.txid).cutoff:
+            replays.admit_late(conn, name, [row.txid], who, reason)
+    steps.clear_refusals(conn, name)
+
+
+def _remove(conn: Connection, pipeline: str, txid: int, positions: Sequence[Position]) -> None:
+    partitions, offsets = np.array(positions, np.int64).T
+
+    def remaining(chunk: pa.RecordBatch) -> pa.RecordBatch:
+        erased = offsets[partitions == chunk.column("_partition")[0].as_py()]
+        return chunk.filter(pa.array(~np.isin(chunk.column("_offset").to_numpy(), erased)))
+
+    before = kept.manifest(conn, pipeline, txid)
+    if not before or before.contents.records - writer.rewrite(conn, before, remaining).contents.records != len(offsets):
+        raise _changed(pipeline)
+
+
+def _fence(conn: Connection, running: Transaction, who: str) -> Transaction:
+    """Give up a replay or release that may have read the erased records."""
+    row = read_transaction(conn, running.pipeline, running.txid, running.revision, lock=True)
+    ended = {"reason": _FENCED, "halted_at": func.clock_timestamp(), "claim_ended": True}
+    if row.state == State.ABORTED:
+        conn.execute(transactions.update().where(is_row(row)).values(ended))
+    else:
+        move(conn, row, State.ABORTED, who=who, why=_FENCED, detail=None, **ended)
+    return row
+
+
+def _changed(pipeline: str) -> IllegalMove:
+    return IllegalMove(
+        f"{pipeline}: a transaction changed during the search, so nothing was erased. Repeat the command."
+    )

@@ -1,0 +1,119 @@
+"""Follows an erasure of kept records through its replays and their delivery."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from sqlalchemy import Connection
+
+from ratchet.destinations import row_ids
+from ratchet.ledger import destination_gaps, record_erasures, steps
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.gaps import Gap, GapCause
+from ratchet.ledger.record_erasures import Entry
+from ratchet.ledger.rows import DestinationRow
+from ratchet.ledger.transactions import lock_pipeline, lock_rows
+from ratchet.protocol import replays
+from ratchet.sinks import exchanged
+from ratchet.sinks.lookup import totals_of
+from ratchet.sinks.schema import validation
+from ratchet.sinks.totals import key_log
+from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import command_for
+from ratchet.values.spans import spans
+from ratchet.values.txids import Txids
+
+
+@dataclass(frozen=True)
+class Pending:
+    """One reason why an erasure is not complete."""
+
+    message: str
+    needs_operator: bool = False
+
+
+def pending(conn: Connection, pipeline: str, spec: Pipeline | None = None) -> list[Pending]:
+    """List what a pipeline's erasures wait for. The reader role may call this."""
+    if not (entries := record_erasures.incomplete(conn, pipeline)):
+        return []
+    reasons = [*_replays(conn, pipeline, entries), *_deliveries(conn, pipeline, spec, entries)]
+    return reasons or [Pending("the maintenance DAG has yet to clear the key logs")]
+
+
+def complete(ledger: Ledger, spec: Pipeline) -> list[str]:
+    """Complete the erasures if all are delivered, and return a message if so.
+
+    The ledger logs the keys that a replay deletes, for destinations. These logs are the last copy of an erased key.
+    """
+    name = spec.name
+    with ledger.begin() as conn:
+        if not record_erasures.awaits_only_delivery(conn, name):
+            return []
+        lock_rows(conn, name)
+        line = lock_pipeline(conn, name)
+        if line is None or not record_erasures.awaits_only_delivery(conn, name) or validation.find_mismatch(conn, spec):
+            return []
+        entries = record_erasures.incomplete(conn, name)
+        if steps.behind(conn, line) or any(_deliveries(conn, name, spec, entries)):
+            return []
+        txids = sorted({entry.txid for entry in entries})
+        exchanged.forget_txids(conn, name, txids)
+        for totals in totals_of(spec):
+            key_log.forget_deleted(conn, totals, txids)
+        steps.clear_refusals(conn, name)
+        record_erasures.mark_complete(conn, name, line.step)
+    return [f"the erasure from {spans(txids)} is complete"]
+
+
+def in_progress(conn: Connection, pipeline: str, txids: Sequence[int]) -> Txids:
+    """Select the transactions whose replay is queued or running."""
+    running = (row.txid for row in replays.running(conn, pipeline, txids) if row.releases is None)
+    return Txids.of((*running, *replays.queued(conn, pipeline, txids)))
+
+
+def _replays(conn: Connection, pipeline: str, entries: Sequence[Entry]) -> Iterator[Pending]:
+    if not (txids := Txids.of(entry.txid for entry in entries if entry.step is None)):
+        return
+    if active := in_progress(conn, pipeline, list(txids)):
+        yield Pending(f"the replay of {spans(active)} has not committed yet")
+    if stopped := txids - active:
+        yield Pending(
+            f"the replay of {spans(stopped)} was cancelled or given up, so the sinks still have the rows. Correct any "
+            f"error that `ratchet status {pipeline}` shows, and repeat the `ratchet erase` command",
+            needs_operator=True,
+        )
+
+
+def _deliveries(conn: Connection, pipeline: str, spec: Pipeline | None, entries: Sequence[Entry]) -> Iterator[Pending]:
+    replayed = [(entry.txid, entry.step) for entry in entries if entry.step is not None]
+    declared = spec and {each.address for sink in spec.sinks for each in sink.destinations}
+    for row in steps.destinations_of(conn, pipeline):
+        # No replay reaches the others, which the command lists as remaining copies.
+        if row.can_revise and (row.is_attached or declared is None or row.destination in declared):
+            yield from _delivery(conn, row, replayed)
+
+
+def _delivery(conn: Connection, row: DestinationRow, replayed: Sequence[tuple[int, int]]) -> Iterator[Pending]:
+    if any(row.step < step for _, step in replayed):
+        if row.is_attached:
+            yield Pending(f"{row.destination} has not received the replay yet")
+        else:
+            attach = command_for("attach", row.pipeline, row.destination)
+            yield Pending(f"{row.destination} is detached and still has the rows. Run `{attach}`", needs_operator=True)
+        return
+    gaps = list(filter(_may_hold_rows, destination_gaps.read(conn, row)))
+    if missed := {
+        txid for gap in gaps for txid, step in replayed if txid in gap.txids and step <= (gap.last_step or 0)
+    }:
+        remedy = command_for("attach", row.pipeline, row.destination, "--anew")
+        if row.direct:
+            remedy = command_for("replay", row.pipeline, "--from", str(min(missed)), "--to", str(max(missed)))
+        yield Pending(f"{row.destination} missed the replay of {spans(missed)}. Run `{remedy}`", needs_operator=True)
+
+
+def _may_hold_rows(gap: Gap) -> bool:
+    """Return whether a destination with this gap may have rows that its sink has deleted."""
+    if gap.cause is GapCause.SKIPPED:
+        return not all(map(row_ids.txid_of, gap.detail[destination_gaps.ROWS]))
+    return gap.cause not in (GapCause.ADDED, GapCause.RECOMPUTED)
