@@ -115,10 +115,12 @@ def commits(destination: DestinationRow, after: int, last: int) -> Select[int, i
 def committed_txids(conn: Connection, line: Line, destination: DestinationRow, after: int, last: int) -> Txids:
     """Return the transactions of those commits. The open gap remembers the pruned ones."""
     txids = _aggregate(conn, commits(destination, after, last))
-    if after >= last or steps.are_there(conn, line.pipeline, after, last):
+    if after >= last:
         return txids
     gap, pruned = backlog(conn, destination), Txids.between(1, line.pruned)
-    return txids | (pruned & gap.txids if gap and after >= destination.step else pruned)
+    if not steps.are_there(conn, line.pipeline, after, last):
+        txids |= pruned
+    return txids - (pruned - gap.txids) if gap and after >= destination.step else txids
 
 
 def _aggregate(conn: Connection, query: Select[*tuple[Any, ...]]) -> Txids:

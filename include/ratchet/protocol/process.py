@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from ratchet.errors import BadRow, KeptRecordsDamaged, Refused, ReplayLoss
+from ratchet.errors import BadRow, KeptRecordsDamaged, NotRevisable, Refused, ReplayLoss
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, Vote, counted
 from ratchet.logs import get_logger
+from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.votes import Cast, cast_vote, vote_no
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.values.drift import Drift, rename_advice
@@ -40,7 +42,7 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
     raises leaves no vote.
     """
     try:
-        vote = run()
+        vote = _run_job(ledger, spec, work, run)
     except Refused as refused:
         vote_no(ledger, work.token, str(refused))
         raise
@@ -71,3 +73,17 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
     if vote.cut:
         get_logger().info(f"{work.token}: truncated {counted(vote.cut, 'timestamp')} to microseconds")
     return Processed(vote, cast_vote(ledger, spec, work.token, vote))
+
+
+def _run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable[[], Vote]) -> Vote:
+    """Run the job. A loss comes without advice to replay again if that has become impossible meanwhile."""
+    try:
+        return run()
+    except ReplayLoss:
+        try:
+            with ledger.snapshot() as conn:
+                if line := read_line(conn, spec.name):
+                    Eligibility(conn, spec, line).check_commit(work.token.txid)
+        except NotRevisable as obstacle:
+            raise ReplayLoss(f"{obstacle}. The replay would also have lost data") from None
+        raise

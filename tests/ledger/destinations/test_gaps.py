@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from ratchet import KafkaTopic
+from ratchet import Append, KafkaTopic
 from ratchet.destinations.postgres.client import PostgresClient
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.delivery.attachment import Attachment
@@ -140,3 +140,17 @@ def test_advice_does_not_disturb_a_running_rebuild(warehouse):
     with around(PostgresClient, before=work), around(Attachment, "catch_up", lambda: advice.extend(remedies(box))):
         box.attach(COPY, How.ANEW)
     assert [each.split()[0] for each in advice] == ["wait", "wait"] and remedies(box) == []
+
+
+def test_pruned_commit_of_another_sink_is_no_gap(warehouse):
+    spec = pipeline("append", **PRUNABLE)
+    box = warehouse(spec)
+    box.commit(rows(1))
+    box.detach(COPY)
+    box.deploy(spec.model_copy(update={"sinks": [Append("other", columns="id int")]}))
+    box.commit(rows(2))
+    box.deploy(spec)
+    box.commit(rows(3))
+    assert box.prune().last == 2
+    box.attach(COPY, How.FROM_HERE)
+    assert [txids for cause, txids, _ in box.gaps() if cause == "detached"] == [[3]]

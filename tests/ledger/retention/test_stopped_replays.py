@@ -1,11 +1,14 @@
 """The commands report a stopped replay once, with advice that fits the current spec."""
 
 import re
+from datetime import timedelta
 
 import pytest
 
-from ratchet import Json
+from ratchet import First, Json, Pipeline, Topic
 from ratchet.errors import ReplayLoss
+from ratchet.protocol.compact import compact
+from ratchet.testing import Sandbox
 
 from . import test_replay_command
 from .test_replay_command import PLAIN
@@ -36,3 +39,18 @@ def test_waiting_repeats_neither_progress_nor_the_error(open_shop):
     output = shop.wait(REPLAY, *[lambda: None] * 3, shop.give_up, exits=1)
     assert output.count("0 of 1 done") == output.count("division by zero") == 1
     assert "division by zero" in shop.wait(f"{REPLAY} --json", shop.give_up, exits=1)["problems"][0]
+
+
+def test_no_replay_is_advised_after_compaction_has_overtaken_it(postgres, monkeypatch):
+    def spec(columns):
+        sinks = [First("orders", key="id int", columns="n int")]
+        return Pipeline(name="shop", source=Topic("shop", value=Json(columns)), sinks=sinks, keep_deltas=timedelta(0))
+
+    with Sandbox(spec("id int, n int"), postgres.ledger_url) as box:
+        box.commit([{"id": 1, "n": 5}])
+        box.deploy(spec("id int, n int from other"))
+        job = box._job
+        monkeypatch.setattr(box, "_job", lambda work: compact(box._ledger, box.spec) and job(work))
+        with pytest.raises(ReplayLoss, match="were compacted") as stopped:
+            box.replay(1)
+        assert "--accept-loss" not in str(stopped.value)
