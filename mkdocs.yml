@@ -75,6 +75,7 @@ nav:
       - operations/ui.md
       - operations/runbook.md
       - operations/replay.md
+      - operations/kept-records.md
       - operations/gaps.md
       - operations/erasure.md
       - operations/retention.md

@@ -349,6 +349,8 @@ EXPLAINED = (
         (
             "Run `ratchet verify NAME` to find all damaged transactions.",
             "Restore their rows of `ratchet.kept_chunks` from a backup, and replay again.",
+            "Without a backup, run `ratchet prune NAME --kept-records damaged --reason …`. Those transactions can then "
+            "be replayed only if Kafka still has their records, and none was erased.",
         ),
     ),
     Explanation(

@@ -27,6 +27,7 @@ READS = {
     "/pipelines/line": {},
     "/pipelines/line/transactions/1": {},
     "/pipelines/line/staleness": {},
+    "/pipelines/line/replay-window": {},
     "/pipelines/line/replay-progress": {"txids": "1"},
     "/pipelines/line/runs": {"run_id": "a"},
     "/pipelines/line/letters/counts": {},

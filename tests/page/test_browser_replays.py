@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -12,6 +13,8 @@ from sqlalchemy import update
 
 from ratchet.ledger.schema import transactions
 from ratchet.operate.dates import parse_period
+from ratchet.operate.deletion.erase_records import erase_records
+from ratchet.operate.kept.copying import copy
 from ratchet.operate.replays import replay
 from ratchet.operate.runs.outcome import finish
 from tests.ledger.inspection.test_phases import earlier
@@ -174,3 +177,21 @@ def test_run_tab_lists_a_request(open_, sales: Sales):
     visit(page, "sales/runs/failing")
     expect(rows(page, table)).to_contain_text(["Given up", "Not replayed"])
     shot(page, "run-given-up")
+
+
+@pytest.mark.parametrize("size", ["wide", "narrow"])
+def test_corrections_and_pending_erasure(open_, sales: Sales, size):
+    sales.delete_days(1)
+    page = open_("/ratchet/#/sales", size=size)
+    expect(rows(page, "Corrections")).to_have_text(
+        [re.compile(r"2 to 42025-03-29 00:30:00 to .*From Kafka"), re.compile("12025-03-28.*Kafka no longer has")]
+    )
+    sales.module.write_text(sales.module.read_text().replace("max_records", 'keep_records="forever", max_records'))
+    spec = sales.spec.model_copy(update={"keep_records": "forever"})
+    list(copy(sales.ledger, spec, lambda: nullcontext(sales.brokers)))
+    erase_records(sales.ledger, spec, {"_partition": "0", "_offset": "5"}, "request", "me")
+    page.reload()
+    expect(rows(page, "Corrections").first).to_contain_text("From kept records")
+    for text in ("Erasure pending:", "5 records", "transaction 1 were not copied"):
+        expect(page.get_by_text(text).first).to_be_visible()
+    check_layout(page, f"corrections-{size}")

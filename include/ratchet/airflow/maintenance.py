@@ -37,6 +37,8 @@ PASS_SECONDS = 240.0
 """After so long a task begins nothing more that can wait for the next minute's."""
 PRUNE_SECONDS = 20.0
 """No further pipeline is pruned after this long, so that the next minute's recovery starts on time."""
+KEEP_SECONDS = 20.0
+"""The time that all pipelines share for expiring and copying kept records."""
 SILENT = 3
 """After so many pipelines for which Kafka did not answer it is not asked for the others: each takes ten seconds."""
 LOCK_SECONDS = 5.0
@@ -49,6 +51,7 @@ Every minute, for each pipeline, this DAG:
 - removes the staged data of finished transactions, compacts deltas older than `keep_deltas`, and deletes rows past
   their sink's retention;
 - prunes history older than `keep_history`;
+- deletes kept records older than `keep_records`, and copies from Kafka those that earlier transactions lack;
 - copies the committed offsets to the consumer group `ratchet-NAME` for monitoring tools;
 - checks how long the tombstones of a compacted topic remain readable;
 - starts a run for an abandoned transaction, a queued replay, or a backlog that no active run is loading.
@@ -164,9 +167,36 @@ class Pass:
             for spec in some:
                 with self._for(spec):
                     self._clean(ledger, spec)
+            self._keep(ledger, specs)
             pruning = [spec for spec in specs if spec.keep_history is not None]
             for owner in {spec.ledger_owner for spec in pruning}:
                 self._prune(ledger, owner or connection, [spec for spec in pruning if spec.ledger_owner == owner])
+
+    def _keep(self, ledger: Ledger, specs: list[Pipeline]) -> None:
+        from ratchet.operate.kept.due import find_due
+
+        with ledger.begin() as conn:
+            due = find_due(conn, specs)
+        if not due:
+            return
+        from ratchet.operate.kept import copying, deletion
+        from ratchet.source.kafka import Kafka
+
+        def open_kafka(spec: Pipeline) -> Kafka:
+            return Kafka(connections.kafka_properties(spec.kafka))
+
+        deadline = min(self._until, monotonic() + KEEP_SECONDS)
+        # In random order, so that a long copy does not always take the others' time.
+        for spec in random.sample(due, k=len(due)):
+            if monotonic() >= deadline:
+                return
+            with self._for(spec):
+                for line in deletion.expire(ledger, spec, (deadline - monotonic()) / 2):
+                    get_logger().info(line)
+            with self._for(spec):
+                kafka, seconds = partial(open_kafka, spec), deadline - monotonic()
+                for line in copying.copy(ledger, spec, kafka, connections.format_endpoints, seconds):
+                    get_logger().info(line)
 
     def _prune(self, ledger: Ledger, connection: str, specs: list[Pipeline]) -> None:
         from ratchet.ledger.connection import Ledger

@@ -10,7 +10,7 @@ import typer
 
 from ratchet.commands.context import JSON, NAME, ledger_of_environment, print_json
 from ratchet.commands.output import print_lines
-from ratchet.commands.retained_offsets import retained_offsets
+from ratchet.commands.retained_offsets import prompt_offsets, retained_offsets
 from ratchet.errors import RatchetError
 
 if TYPE_CHECKING:
@@ -27,14 +27,14 @@ def status(
     name: Annotated[str | None, NAME] = None,
     as_json: Annotated[bool, JSON] = False,
     everything: Annotated[
-        bool, typer.Option("--all", help="Examine every transaction for older code; slow on a long history.")
+        bool, typer.Option("--all", help="Examine every transaction, not a sample; slow on a long history.")
     ] = False,
     last: Annotated[
         int | None,
         typer.Option(help="How many of the newest transactions to list.", min=0, show_default="10 for one pipeline"),
     ] = None,
 ) -> None:
-    """Show each pipeline's head, alerts, unfinished transactions and the periods that came from older code."""
+    """Show each pipeline's head, alerts, unfinished work, stale periods, and how far back it can be corrected."""
     from ratchet.operate.delivery import undelivered_totals
     from ratchet.operate.periods.progress import period_progress
     from ratchet.operate.snapshot.run_rate import find_excessive_runs
@@ -76,13 +76,18 @@ def _with_versions(
     from ratchet.ledger.transactions import read_line
     from ratchet.operate.snapshot import gaps
     from ratchet.operate.snapshot.given_up import with_current_advice
+    from ratchet.operate.snapshot.replay_window import SAMPLE, replay_window
     from ratchet.operate.snapshot.staleness import LIMIT, staleness
     from ratchet.operate.snapshot.versions import summaries
+    from ratchet.protocol import erasures
     from ratchet.protocol.eligibility import Eligibility
 
     if not state.head:
         return state
-    state = replace(state, gaps=gaps.of_spec(conn, spec))
+    window = replay_window(conn, spec, partial(prompt_offsets, spec) if alone else None, None if everything else SAMPLE)
+    state = replace(state, gaps=gaps.of_spec(conn, spec), replay_window=window)
+    if state.pending_erasures:
+        state = replace(state, pending_erasures=tuple(erasures.pending(conn, spec.name, spec)))
     try:
         _ = spec.code_hash
     except RatchetError as error:

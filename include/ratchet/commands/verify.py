@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def verify(
     name: Annotated[str, NAME],
     recompute: Annotated[
-        bool, typer.Option("--recompute", help="Also reread Kafka and rerun the transform; needs RATCHET_SPARK.")
+        bool, typer.Option("--recompute", help="Also reread the records and rerun the transform; needs RATCHET_SPARK.")
     ] = False,
     destinations: Annotated[
         bool, typer.Option("--destinations", help="Also count the rows of destinations; needs RATCHET_CONNECTIONS.")
@@ -35,7 +35,7 @@ def verify(
         bool, typer.Option("--contents", help="Also compare the values in destinations; implies --destinations.")
     ] = False,
 ) -> None:
-    """Check the sinks against the ledger: history, offset ranges, txids, row counts and checksums.
+    """Check the sinks against the ledger: history, offset ranges, txids, row counts, checksums and kept records.
 
     A sink with into= is read from its destination, which needs that connection.
     The output ends with a list of everything that was not checked.
@@ -44,6 +44,7 @@ def verify(
     from ratchet.operate.replays.advice import after_faults
     from ratchet.operate.verification.destinations import tally
     from ratchet.operate.verification.gaps import GAPS
+    from ratchet.operate.verification.kept import KEPT, damage_advice
     from ratchet.operate.verification.omissions import by_options
     from ratchet.operate.verify import verify as run
     from ratchet.spec.loading import load_pipeline
@@ -56,9 +57,11 @@ def verify(
         if recompute:
             checks.append(_recompute(ledger, spec, since, reporter.say))
         advice = None
-        if not as_json and any(check.faults for check in checks if check.what != GAPS):
+        if not as_json and any(check.faults for check in checks if check.what not in (GAPS, KEPT)):
             with ledger.snapshot() as conn:
                 advice = after_faults(conn, spec, since, partial(retained_offsets, spec))
+        if any(check.faults for check in checks if check.what == KEPT):
+            advice = f"{advice or ''} {damage_advice(spec.name)}".lstrip()
     omitted = by_options(spec, destinations=destinations or contents, recompute=recompute)
     checks[0] = replace(checks[0], unchecked=(*checks[0].unchecked, *omitted))
     if as_json:

@@ -21,14 +21,9 @@ from ratchet.values.txids import Txids
 
 @dataclass(frozen=True)
 class Partial:
-    """The copied part of a transaction.
-
-    `erased` counts the transaction's erased records when the copy began, `reached` has the next offset by partition,
-    and `schemas` has the registry's answers so far.
-    """
+    """The copied part of a transaction, with the next offset by partition and the registry's answers so far."""
 
     txid: int
-    erased: int = 0
     reached: Mapping[int, int] = field(default_factory=dict[int, int])
     contents: Contents = field(default_factory=Contents)
     schemas: Mapping[str, str] = field(default_factory=dict[str, str])
@@ -53,8 +48,8 @@ def lock(conn: Connection, pipeline: str) -> None:
 
 def read(conn: Connection, pipeline: str) -> Progress | None:
     query = select(kept_copies).where(kept_copies.c.pipeline == pipeline)
-    row = conn.execute(query).mappings().first()
-    return msgspec.convert(dict(row), Progress, str_keys=True) if row else None
+    row = conn.execute(query).first()
+    return msgspec.convert(row, Progress, from_attributes=True, str_keys=True) if row else None
 
 
 def write(conn: Connection, progress: Progress) -> None:

@@ -8,8 +8,8 @@ from itertools import groupby
 
 from sqlalchemy import Connection, exists, literal_column, select
 
-from ratchet.errors import BadRow, RecordsLost, SettingsError, TopicChanged
-from ratchet.ledger import history, steps
+from ratchet.errors import GONE, BadRow, KeptRecordsDamaged, SettingsError
+from ratchet.ledger import history, record_erasures, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.rows import Line, Prune, Transaction
@@ -26,6 +26,7 @@ from ratchet.operate.user_code import verify_committers
 from ratchet.operate.verification import omissions as verify_omissions
 from ratchet.operate.verification.direct import verify_direct
 from ratchet.operate.verification.gaps import verify_gaps
+from ratchet.operate.verification.kept import verify_kept
 from ratchet.operate.verification.limits import changed_checks
 from ratchet.operate.verification.masking import masked_sum
 from ratchet.protocol.applied import are_applied, voted
@@ -97,6 +98,7 @@ def verify(
         for totals in totals_of(spec):
             say(f"{spec.name}: {totals.name}")
             checks += [_txids(conn, totals, line, since), totals.verify_state(conn, since, line.head)]
+        checks += verify_kept(conn, spec.name, since, say)
         checks += verify_gaps(conn, spec)
         # Last, so that a delivery that was in progress has had time to finish.
         checks[place:place] = _destinations(ledger, conn, spec, line, since)
@@ -165,7 +167,14 @@ def recompute(
     omitted = defaultdict[str, set[int]](set)
     since = max(since, line.pruned + 1 if line else 1)
     for first in range(since, line.last_txid + 1 if line else since, _RECOMPUTED_AT_ONCE):
-        for parts, work, kept in _committed(ledger, spec, first, first + _RECOMPUTED_AT_ONCE - 1):
+        span = first, first + _RECOMPUTED_AT_ONCE - 1
+        with ledger.snapshot() as conn:
+            erased = record_erasures.outdated(conn, spec.name, *span)
+            erased |= record_erasures.unreadable(conn, spec.name, *span)
+        for parts, work, kept in _committed(ledger, spec, *span):
+            if parts[0].txid in erased:
+                omitted["records were erased"].add(parts[0].txid)
+                continue
             where = f"transaction {parts[0].txid}"
             other = next((part.code_hash for part in parts if part.code_hash != spec.code_hash), None)
             if other:
@@ -180,7 +189,10 @@ def recompute(
                     raise
                 omitted[changed].add(parts[0].txid)
                 continue
-            except (RecordsLost, TopicChanged) as error:
+            except KeptRecordsDamaged as error:
+                faults.add(str(error))
+                continue
+            except GONE as error:
                 say(f"not recomputed: {error}")
                 omitted["Kafka no longer has the records"].add(parts[0].txid)
                 continue
@@ -209,7 +221,7 @@ def recompute(
                 omitted[f"rows of {name} were compacted, expired or erased"].add(parts[0].txid)
             for name, there in kept.items():
                 anew = given.get(name, NOTHING)
-                if spec.source.compacted and anew[0] < there[0]:
+                if spec.source.compacted and anew[0] < there[0] and not any(each.kept for each in work):
                     # Of a key's records in a range the last one goes last, so what is left of a delta is as it was.
                     say(f"{where}: {name} not recomputed: compaction has removed some of its records")
                     omitted[f"Kafka has compacted records of {name}"].add(parts[0].txid)

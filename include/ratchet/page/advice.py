@@ -14,6 +14,7 @@ from ratchet.operate.snapshot import gaps
 from ratchet.operate.snapshot.given_up import GivenUp, with_current_advice
 from ratchet.operate.snapshot.status import Standing, Status, Waits
 from ratchet.page.replays import retained_offsets
+from ratchet.protocol import erasures
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -29,6 +30,8 @@ def advised_status(conn: Connection, spec: Pipeline, status: Status, *, ask_kafk
     unfinished = (replace(row, reason=reasons.get((row.txid, row.revision), row.reason)) for row in status.unfinished)
     # The pipeline list costs no further queries unless there is a gap.
     current = gaps.of_spec(conn, spec) if ask_kafka or status.gaps else ()
+    if status.pending_erasures:
+        status = replace(status, pending_erasures=tuple(erasures.pending(conn, spec.name, spec)))
     return replace(status, given_up_replays=entries, unfinished=tuple(unfinished), gaps=current)
 
 
@@ -42,11 +45,11 @@ def advised_standing(conn: Connection, spec: Pipeline, row: Standing | None) -> 
 def _advised(conn: Connection, spec: Pipeline, entries: tuple[GivenUp, ...], *, ask_kafka: bool) -> tuple[GivenUp, ...]:
     if not (entries and (line := read_line(conn, spec.name))):
         return entries
-    eligibility = Eligibility(conn, spec, line, partial(_offsets, spec) if ask_kafka else None)
+    eligibility = Eligibility(conn, spec, line, partial(polled_offsets, spec) if ask_kafka else None)
     return tuple(with_current_advice(entries, eligibility))
 
 
-def _offsets(spec: Pipeline, line: Line) -> TopicOffsets | None:
+def polled_offsets(spec: Pipeline, line: Line) -> TopicOffsets | None:
     if monotonic() < _retry_at.get(spec.kafka, 0):
         return None
     if (offsets := retained_offsets(spec, line)) is None:

@@ -23,13 +23,14 @@ from ratchet.operate.snapshot import letters as dead
 from ratchet.operate.snapshot import words
 from ratchet.operate.snapshot.lag import Lag, lags, topics_to_query
 from ratchet.operate.snapshot.places import origins, where
+from ratchet.operate.snapshot.replay_window import replay_window
 from ratchet.operate.snapshot.staleness import staleness
 from ratchet.operate.snapshot.status import Status, statuses
 from ratchet.operate.snapshot.timeline import timeline
 from ratchet.operate.snapshot.transaction import of_run, transaction
 from ratchet.operate.snapshot.versions import summaries, time_ranges_of
 from ratchet.page.access import MAY_READ, User, editable, readable
-from ratchet.page.advice import advised_standing, advised_status
+from ratchet.page.advice import advised_standing, advised_status, polled_offsets
 from ratchet.page.pipelines import Pipelines
 from ratchet.page.replays import parse_txids, retained_offsets
 from ratchet.page.responses import document, error_response, json_response
@@ -131,6 +132,16 @@ def stale_results(request: Request, dag_id: str) -> JSONResponse:
     spec = pipelines.spec(dag_id)
     with pipelines.ledger(spec).snapshot() as conn:
         return json_response(document(staleness(conn, spec, partial(retained_offsets, spec))))
+
+
+@router.get("/pipelines/{dag_id}/replay-window", dependencies=[MAY_READ])
+def correctable_history(request: Request, dag_id: str) -> JSONResponse:
+    """Report how far back a pipeline can be corrected, and the space used. This can contact Kafka."""
+    pipelines = pipeline_cache(request)
+    spec = pipelines.spec(dag_id)
+    with pipelines.ledger(spec).snapshot() as conn:
+        window = replay_window(conn, spec, partial(polled_offsets, spec))
+    return json_response({"replay_window": document(window) if window else None})
 
 
 @router.get("/pipelines/{dag_id}/replay-progress", dependencies=[MAY_READ])
@@ -294,6 +305,7 @@ def _status_document(spec: Pipeline, status: Status, may_move: bool) -> dict[str
         "topic": status.topic or spec.source.title,
         "sinks": [sink.name for sink in spec.sinks],
         "timezone": spec.timezone,
+        "event_time": spec.event_time,
         "is_private": spec.private,
         "may_move": may_move,
         "halted_why": words.describe_halt(status),

@@ -59,6 +59,8 @@ from ratchet.protocol.kept_horizon import unheld_until
 from ratchet.sinks import retention
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
+from ratchet.values.txids import Txids
 
 KEPT = 1_000
 """The number of recent transactions that are never pruned. A gate looks back at most this far."""
@@ -80,6 +82,8 @@ class Pruned:
     dry_run: bool = False
     stranded: tuple[str, ...] = ()
     """The detached destinations that lack a pruned commit, and so can no longer catch up."""
+    kept: tuple[tuple[int, int], ...] = ()
+    """With `--kept-records`, the txid ranges that lose their kept records. No history is pruned then."""
 
 
 def lines_of(result: Pruned) -> list[str]:
@@ -87,6 +91,13 @@ def lines_of(result: Pruned) -> list[str]:
     rows = ", ".join(counted(count, table.removesuffix("s")) for table, count in result.rows.items())
     verb = "would be" if result.dry_run else "are"
     lines = [f"{result.pipeline}: transactions {result.first} to {result.last} {verb} pruned from the ledger: {rows}"]
+    if result.kept:
+        records = counted(result.rows["kept_records"], "kept record")
+        action = "would delete" if result.dry_run else "deleted"
+        lines = [
+            f"{result.pipeline}: {action} {records} of {spans(Txids(result.kept))}",
+            "WARNING: without kept records, a replay needs Kafka, and is impossible where records were erased",
+        ]
     lines += [
         f"WARNING: {address} is detached and lacks pruned commits, so attaching it needs --anew or --from-here"
         for address in result.stranded

@@ -6,40 +6,33 @@ A range is missing if the transaction was voided, or committed before its votes 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from datetime import datetime
 from functools import partial
-from itertools import accumulate, takewhile
+from itertools import accumulate
 from time import monotonic, sleep
 
 from sqlalchemy import ColumnElement, Connection, exists, func, select, true
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.errors import RatchetError
-from ratchet.ledger import kept, schema, topic_rows
+from ratchet.ledger import kept, schema
 from ratchet.ledger.connection import Ledger, be_quick, bound
 from ratchet.ledger.event_ranges import Coverage, EventRange, widen
 from ratchet.ledger.period import Period
 from ratchet.ledger.requests import among
 from ratchet.ledger.schema import slices, time_ranges, transactions
-from ratchet.ledger.states import State
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.transactions import lock_pipeline, read_line
-from ratchet.ledger.work import OffsetRange, counted
+from ratchet.ledger.work import counted
 from ratchet.operate.replays.record_times import event_times_by_txid
+from ratchet.operate.replays.retained import Generation, Input, load_inputs
 from ratchet.operate.replays.schemas import endpoints_for
 from ratchet.protocol import event_times, offline
-from ratchet.protocol.offsets import generations
-from ratchet.protocol.plan import read_ranges
 from ratchet.protocol.time_ranges import has_range
 from ratchet.source.interval import stamps_of
 from ratchet.source.kafka import Kafka
 from ratchet.source.kept import reader as kept_reader
-from ratchet.source.offsets import KnownLogs
-from ratchet.source.port import Origin
 from ratchet.source.range_times import Owners, Times, coalesce
 from ratchet.spec.pipeline import Pipeline
-from ratchet.spec.subscription import Subscription
 from ratchet.values.endpoint import Endpoint
 
 BATCH_TRANSACTIONS, BATCH_OFFSETS = 1_000, 5_000_000
@@ -51,27 +44,6 @@ _POLL_SECONDS = 0.25
 
 Endpoints = Callable[[Pipeline], Mapping[str, Endpoint]]
 """Returns the connections of a pipeline's formats."""
-
-
-@dataclass(frozen=True)
-class _Missing:
-    """A transaction without a time range. `records` is None if it was voided."""
-
-    txid: int
-    txn_time: datetime
-    records: int | None
-    ranges: tuple[OffsetRange, ...]
-    dead_letters: int
-
-    @property
-    def offsets(self) -> int:
-        return sum(map(len, self.ranges))
-
-    def result(self, times: Times | None) -> EventRange:
-        # A faulty format would otherwise date loaded records by their Kafka timestamps, permanently.
-        if times is None or (self.records is not None and times.undecodable > self.dead_letters):
-            return EventRange(self.txid, (), Coverage.LOST)
-        return EventRange(self.txid, times.spans, Coverage.COMPLETE)
 
 
 def scan(
@@ -129,7 +101,14 @@ def _is_missing(conn: Connection, spec: Pipeline, period: Period | None = None) 
     ]
 
 
-def _first_batch(missing: list[_Missing]) -> list[_Missing]:
+def _event_range(source: Input, times: Times | None) -> EventRange:
+    # A faulty format would otherwise date loaded records by their Kafka timestamps, permanently.
+    if times is None or (source.records is not None and times.undecodable > source.dead_letters):
+        return EventRange(source.txid, (), Coverage.LOST)
+    return EventRange(source.txid, times.spans, Coverage.COMPLETE)
+
+
+def _first_batch(missing: list[Input]) -> list[Input]:
     before = accumulate((each.offsets for each in missing), initial=0)
     return [each for each, offsets in zip(missing, before, strict=False) if offsets < BATCH_OFFSETS]
 
@@ -170,28 +149,22 @@ class _Scan:
     def _batch(self, conn: Connection, txids: list[int]) -> int:
         """Scan the first of these transactions, and return the last txid that needs no more work."""
         bound(conn, _IDLE_SECONDS, "local")
-        name, t, r = self._spec.name, transactions.c, schema.ranges.c
-        source_of = select(func.max(r.source)).where(r.pipeline == t.pipeline, r.txid == t.txid).scalar_subquery()
-        query = select(t.txid, source_of.label("source")).where(*_is_missing(conn, self._spec), among(t.txid, txids))
-        rows = conn.execute(query.order_by(t.txid)).all()
-        if not rows:
+        t = transactions.c
+        remaining = conn.scalars(select(t.txid).where(*_is_missing(conn, self._spec), among(t.txid, txids))).all()
+        if not remaining or (loaded := load_inputs(conn, self._spec, remaining)) is None:
             return txids[-1]
-        # Offsets can repeat between source generations.
-        source: int = rows[0].source
-        txids = [row.txid for row in takewhile(lambda row: row.source == source, rows)]
-        topics = topic_rows.of_source(conn, name, source)
-        missing = self._load(conn, topics, txids)
+        generation, missing = loaded
+        topics, txids = generation.known.topics, [each.txid for each in missing]
         if self._kafka is None:
             batch = _first_batch(missing)
             times = {each.txid: own for each in batch if (own := self._read_kept(conn, topics, each))}
             self._store(conn, [each for each in batch if each.txid in times], times)
             return batch[-1].txid if batch else txids[-1]
-        known = KnownLogs(topics, generations.lineages(conn, name, source))
-        select_retained = partial(self._retained, self._kafka, known, generations.ends(conn, name, source) or {})
+        select_retained = partial(generation.retained, self._kafka)
         retained = select_retained(missing)
         batch = _first_batch(retained)
         try:
-            times = self._read(conn, self._kafka, topics, batch)
+            times = self._read(conn, self._kafka, generation, batch)
         except RatchetError:
             if select_retained(batch) == batch:
                 raise
@@ -203,49 +176,14 @@ class _Scan:
         self._unknown += txids.index(last) + 1 - len(complete)
         return last
 
-    def _load(self, conn: Connection, topics: Topics, txids: Sequence[int]) -> list[_Missing]:
-        """Read the offsets that each transaction's current result came from, which exclude accepted losses."""
-        t, s = transactions.c, slices.c
-        cut = select(func.jsonb_agg(s.ranges)).where(s.pipeline == t.pipeline, s.txid == t.txid, s.epoch == t.epoch)
-        dead_letters = cut.with_only_columns(func.sum(s.dead_letters)).scalar_subquery().label("dead_letters")
-        query = (
-            select(t.txid, t.txn_time, t.state, t.records, cut.scalar_subquery().label("cut"), dead_letters)
-            .where(t.pipeline == self._spec.name, among(t.txid, txids), t.releases.is_(None))
-            .where((t.revision == 0) | (t.state == State.COMMITTED))
-        )
-        newest = {row.txid: row for row in conn.execute(query.order_by(t.txid, t.revision))}
-        missing: list[_Missing] = []
-        for row in newest.values():
-            records = row.records if row.state == State.COMMITTED else None
-            parts: list[list[list[int]]] = row.cut if row.cut and records != 0 else []
-            ranges = tuple(each for part in parts for each in read_ranges(topics, part) if len(each))
-            missing.append(_Missing(row.txid, row.txn_time, records, ranges, int(row.dead_letters or 0)))
-        return missing
-
-    def _retained(
-        self, kafka: Kafka, known: KnownLogs, ends: Mapping[int, int], missing: list[_Missing]
-    ) -> list[_Missing]:
-        """Select the transactions whose offsets are all in the logs that they were planned for."""
-        ids, planned = kafka.ids({r.topic for each in missing for r in each.ranges}), known.topics.ids
-        names = tuple(sorted(name for name in ids if ids[name] == planned.get(name)))
-        if not names:
-            return [each for each in missing if not each.ranges]
-        now = kafka.offsets(Subscription(names, compacted=self._spec.source.compacted), known=known)
-
-        def is_retained(r: OffsetRange) -> bool:
-            end = min(now.same(r.partition, r.until_offset), ends.get(r.partition, r.until_offset))
-            return end == r.until_offset and now.beginning[r.partition] <= r.from_offset
-
-        return [each for each in missing if all(map(is_retained, each.ranges))]
-
-    def _owners(self, conn: Connection, batch: Sequence[_Missing]) -> Owners:
+    def _owners(self, conn: Connection, batch: Sequence[Input]) -> Owners:
         def on_progress(records: int) -> None:
             if self._report(f"read {counted(records, 'timestamp')}, starting at transaction {batch[0].txid}"):
                 conn.execute(select(1))  # Resets the idle timeout.
 
         return Owners({each.txid: each.ranges for each in batch}, on_progress)
 
-    def _read_kept(self, conn: Connection, topics: Topics, missing: _Missing) -> Times | None:
+    def _read_kept(self, conn: Connection, topics: Topics, missing: Input) -> Times | None:
         """Return None if the records have expired since the scan began."""
         spec, txid, owners = self._spec, missing.txid, self._owners(conn, [missing])
         with self._ledger.snapshot() as snapshot:
@@ -257,22 +195,22 @@ class _Scan:
             endpoints = endpoints_for(snapshot, spec, txid, self._endpoints)
             return event_times_by_txid(spec, self._column, topics, endpoints, owners.split(batches))[txid]
 
-    def _read(self, conn: Connection, kafka: Kafka, topics: Topics, batch: Sequence[_Missing]) -> dict[int, Times]:
+    def _read(self, conn: Connection, kafka: Kafka, generation: Generation, batch: Sequence[Input]) -> dict[int, Times]:
         source, owners = self._spec.source, self._owners(conn, batch)
-        origins = {name: Origin(0, topic_id, source.compacted) for name, topic_id in topics.ids.items()}
+        origins, topics = generation.origins, generation.known.topics
         ranges = coalesce(r for each in batch for r in each.ranges)
         if self._column is None:
             return kafka.read_timestamps(ranges, origins, source.reader, owners.times)
         decode = partial(event_times_by_txid, self._spec, self._column, topics, self._endpoints)
         return kafka.read_records(ranges, origins, source.reader, lambda batches: decode(owners.split(batches)))
 
-    def _is_complete(self, missing: _Missing, times: Times) -> bool:
+    def _is_complete(self, missing: Input, times: Times) -> bool:
         """Whether compaction cannot have removed any of the transaction's records."""
         if missing.records is None:
             return not self._spec.source.compacted or times.records == missing.offsets
         return times.records == missing.records
 
-    def _store(self, conn: Connection, scanned: Sequence[_Missing], times: Mapping[int, Times]) -> None:
+    def _store(self, conn: Connection, scanned: Sequence[Input], times: Mapping[int, Times]) -> None:
         """Store the results. `times` lacks the transactions whose records are gone."""
         if not (times or self._column):
             return
@@ -286,7 +224,13 @@ class _Scan:
         current = {(row.txid, row.txn_time) for row in conn.execute(query)}
         scanned = [each for each in scanned if (each.txid, each.txn_time) in current]
         if column := self._column:
-            widen(conn, name, column.name, column.definition, [each.result(times.get(each.txid)) for each in scanned])
+            widen(
+                conn,
+                name,
+                column.name,
+                column.definition,
+                [_event_range(each, times.get(each.txid)) for each in scanned],
+            )
         elif rows := [(name, each.txid, own.earliest, own.latest) for each in scanned if (own := times.get(each.txid))]:
             conn.execute(insert(time_ranges).values(rows).on_conflict_do_nothing())
 

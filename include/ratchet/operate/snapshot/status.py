@@ -10,7 +10,7 @@ from enum import StrEnum
 import sqlalchemy as sa
 from sqlalchemy import Connection, func, select, true
 
-from ratchet.ledger import history, steps
+from ratchet.ledger import history, record_erasures, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.refusals import Refusal
 from ratchet.ledger.rows import DestinationRow, Line, Pause, Replay, Transaction
@@ -24,11 +24,13 @@ from ratchet.operate.snapshot.drift import recent_drift
 from ratchet.operate.snapshot.gaps import GapReport, reports
 from ratchet.operate.snapshot.given_up import GivenUp, is_dismissed, is_requested_again
 from ratchet.operate.snapshot.letters import Unreleased, unreleased
+from ratchet.operate.snapshot.replay_window import ReplayWindow
 from ratchet.operate.snapshot.run_rate import ExcessiveRuns, Rate
 from ratchet.operate.snapshot.staleness import Staleness
 from ratchet.operate.snapshot.versions import Summary
-from ratchet.protocol import replays, sink_gaps
+from ratchet.protocol import erasures, replays, sink_gaps
 from ratchet.protocol.committers import DETAIL, Call
+from ratchet.protocol.erasures import Pending
 from ratchet.protocol.halt_report import WayOut, refusal_ways_out
 from ratchet.protocol.offsets.generations import ends_of
 from ratchet.protocol.plan import Course
@@ -201,6 +203,10 @@ class Status:
     """Set by `ratchet status` if the pipeline loads undeclared fields of the Kafka key."""
     gaps: tuple[GapReport, ...] = ()
     """The rows that sinks and destinations lack."""
+    replay_window: ReplayWindow | None = None
+    """How far back the pipeline can be corrected. Set by `ratchet status`."""
+    pending_erasures: tuple[Pending, ...] = ()
+    """The erasures that have not reached every sink and destination."""
 
     @property
     def in_progress(self) -> tuple[Standing, ...]:
@@ -246,6 +252,7 @@ def statuses(
     reached, lacking = steps.destinations_of_all(conn, names), steps.lacking(conn, names)
     made, drift, dead_letters = _migrated(conn, names), recent_drift(conn, names), unreleased(conn, names)
     gaps = sink_gaps.recorded(conn, {name: each.line for name, each in lines.items()})
+    erasing = record_erasures.with_pending(conn, names)
     found: dict[str, Status] = {}
     for name in names:
         line = lines[name].line if name in lines else None
@@ -287,6 +294,7 @@ def statuses(
             drift=drift.get(name, ()),
             dead_letters=dead_letters.get(name),
             gaps=reports(gaps.get(name, ()), reached.get(name, ())),
+            pending_erasures=tuple(erasures.pending(conn, name, None)) if name in erasing else (),
         )
     return found
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from ratchet.ledger.states import State
 from ratchet.ledger.work import clause, counted, name_of, utc
-from ratchet.operate.snapshot import gaps, staleness
+from ratchet.operate.snapshot import gaps, replay_window, staleness
 from ratchet.operate.snapshot.status import Reached, Standing, Status, Waits
 from ratchet.operate.snapshot.timeline import Bar
 from ratchet.operate.snapshot.transaction import Revision
@@ -38,6 +38,7 @@ def format_status(status: Status) -> list[str]:
     lines += [f"  PAUSED: {pause}"] if pause else []
     if status.dead_letters:
         lines.append(f"  DEAD LETTERS: {status.dead_letters.describe(status.pipeline)}")
+    lines += [f"  ERASURE PENDING: {each.message}" for each in status.pending_erasures]
     if excess := status.excessive_runs:
         lines.append(f"  TOO MANY RUNS: {excess.message}. {excess.remedy}")
     lines += [f"  WARNING: {status.key_warning}"] if status.key_warning else []
@@ -59,6 +60,8 @@ def format_status(status: Status) -> list[str]:
         lines.append(
             f"  {name}: {t.state}, {t.voted} of {counted(t.slices, 'slice')} finished; {explain_state(status, t)}"
         )
+    if status.replay_window:
+        lines += [f"  {line}" for line in replay_window.describe(status.pipeline, status.replay_window)]
     if status.staleness:
         lines += [f"  {line}" for line in staleness.describe(status.pipeline, status.staleness)]
         lines += [f"  {describe_summary(each, status.staleness.timezone)}" for each in status.transactions]

@@ -92,6 +92,7 @@ export function Alerts({ pipeline }: { pipeline: Pipeline }) {
       {halted && <HaltAlert name={name} transaction={halted} />}
       {pipeline.destinations.map((each) => each.refusal && <RefusalAlert key={each.destination} name={name} destination={each} refusal={each.refusal} />)}
       {pipeline.given_up_replays.length > 0 && <GivenUpAlert pipeline={pipeline} />}
+      {pipeline.pending_erasures.map(({ message, needs_operator }) => <p key={message} role={needs_operator ? "alert" : "status"} className={needs_operator ? "fault" : "note"}><strong>Erasure pending:</strong> <Message text={message} /></p>)}
       {pipeline.pause && <PauseNotice name={name} pause={pipeline.pause} />}
       {!pipeline.has_tables && <Notice>The sink tables do not exist. Create them with <Command line={`ratchet migrate ${name}`} /></Notice>}
       {pipeline.unattended && <Notice>Maintenance has {pipeline.maintained_at ? `not run since ${timestamp(pipeline.maintained_at)}` : "never run"}, so interrupted work waits for the next DAG run. Check whether the maintenance DAG is paused.</Notice>}

@@ -23,7 +23,12 @@ export interface Refusal {
 }
 export interface CommitterCall { function: string; seconds: number }
 export interface GivenUp { txid: number; revision: number | null; reason: string; is_release: boolean }
-export interface TimeRange { earliest: string | null; latest: string | null }
+export interface TimeRange { earliest: string | null; latest: string | null; column: string | null }
+export interface WindowPart { txids: [number, number][]; kept: boolean; why_not: string | null; time_range: TimeRange | null; undated: boolean }
+export interface ReplayWindow {
+  timezone: string; parts: WindowPart[]; limits: string[]; kafka_checked: boolean; sampled: boolean;
+  storage: { transactions: number; records: number; bytes: number; delta_bytes: number | null; held_deltas: number; notices: string[] };
+}
 export interface Staleness {
   code: string; timezone: string; incomplete_sinks: Record<string, number>; unexamined: [number, number] | null; pruned: number; kafka_checked: boolean;
   spans: { first: number; last: number; code: string; time_range: TimeRange | null; missing_sinks: string[]; why_not: string | null; pending: boolean }[];
@@ -40,7 +45,7 @@ export interface Pipeline {
   halt: number | null; unattended: string | null; replays: number; releases: number; unfinished: Unfinished[];
   sinks: string[]; is_private: boolean; may_move: boolean; has_tables: boolean; maintained_at: string | null;
   pause: Pause | null; destinations: Destination[]; committers: CommitterCall[];
-  timezone: string; given_up_replays: GivenUp[]; drift: Drift[];
+  timezone: string; event_time: string | null; pending_erasures: { message: string; needs_operator: boolean }[]; given_up_replays: GivenUp[]; drift: Drift[];
   dead_letters: { count: number; is_all: boolean; last_txid: number } | null;
   gaps: Gap[];
   otherwise: { txid: number; asked_code: string | null; code: string }[];
@@ -114,7 +119,7 @@ export interface ReplayProgress {
   total: number; committed: number; pending: number; undelivered: string[]; problems: string[]; is_blocked: boolean; warning: string | null;
 }
 export interface RunRequest {
-  kind: "backfill" | "dates" | "clear" | "queue"; period: string | null; timezone: string; code: string; ended_at: string | null;
+  kind: "backfill" | "dates" | "clear" | "queue" | "load"; period: string | null; timezone: string; code: string; ended_at: string | null;
   failure: string | null; notes: string[]; unplanned: boolean; total: number; committed: number;
   transactions: { txid: number; is_load: boolean; stage: string; time_range: TimeRange | null; dag_id: string | null; run_id: string | null; reason: string | null }[];
 }

@@ -59,7 +59,7 @@ export const StateBadge = ({ of }: { of: { state: State; revision: number; halte
 /** The earliest and latest Kafka timestamps. The surrounding label states the time zone. */
 export function Times({ range, timezone }: { range: TimeRange | null; timezone: string }) {
   if (!range?.earliest || !range.latest) return <span className="quiet">{range ? "No timestamps" : "Not recorded"}</span>;
-  return <><time dateTime={range.earliest}>{localTime(range.earliest, timezone)}</time> to <time dateTime={range.latest}>{localTime(range.latest, timezone)}</time></>;
+  return <><time dateTime={range.earliest}>{localTime(range.earliest, timezone)}</time> to <time dateTime={range.latest}>{localTime(range.latest, timezone)}</time>{range.column && ` by ${range.column}`}</>;
 }
 
 export const CodeVersion = ({ code, stale }: { code: string; stale?: boolean }) => <><samp>{code}</samp>{stale && <> <Badge kind="warning">Stale</Badge></>}</>;

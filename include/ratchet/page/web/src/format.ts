@@ -65,3 +65,10 @@ export function revisionType(row: { revision: number; releases: string | null; r
   const part = row.records === null ? "" : `${number(row.records)} of `;
   return `Release of ${part}${counted(row.letters ?? 0, "dead letter")}${row.releases && ` matching “${row.releases}”`}`;
 }
+
+export function bytes(value: number | null): string {
+  if (value === null) return "–";
+  if (value < 1024) return counted(value, "byte");
+  const power = Math.min(Math.floor(Math.log2(value) / 10), 4);
+  return `${(value / 1024 ** power).toFixed(1)} ${" KMGT"[power]}iB`;
+}

@@ -1,12 +1,13 @@
 import { useEffect, useState } from "react";
 import { ActionButton, ActionDialog, TransactionActions } from "./actions";
 import { Alerts } from "./alerts";
-import type { Bar, Destination, Lag, Lags, Pipeline, Staleness, Timeline } from "./api";
+import type { Bar, Destination, Lag, Lags, Pipeline, ReplayWindow, Staleness, Timeline } from "./api";
 import { DurationChart, LagChart, ThroughputChart } from "./charts";
 import { Badge, CodeVersion, Command, QueryStatus, Run, StateBadge, Stats, Table, Times } from "./components";
 import { between, capitalize, counted, named, number, revisionType, rowCounts, seconds, spans, timestamp } from "./format";
 import { to, useQuery } from "./hooks";
 import { ReplayForm, TrackedReplays } from "./replay";
+import { Corrections } from "./replay-window";
 import { StaleResults, isStale, useStaleness } from "./staleness";
 import { DeadLetters, InProgress, LagValue, LastCommit, Retention, Status, Throughput, inProgress, progress } from "./status";
 import { TimelineChart } from "./timeline";
@@ -22,10 +23,11 @@ export function PipelinePage({ name }: { name: string }) {
   useEffect(() => { if (head !== undefined) refreshLag(); }, [head, refreshLag]);
   const isReplaying = timeline ? timeline.status.replays > 0 || inProgress(timeline.status).some((each) => each.revision > 0) : undefined;
   const staleness = useStaleness(name, isReplaying);
+  const corrections = useQuery<{ replay_window: ReplayWindow | null }>(`pipelines/${encodeURIComponent(name)}/replay-window`, {}, 30);
   if (!timeline) return <QueryStatus error={query.error} loading />;
   const { status: pipeline, bars, earlier, pruned } = timeline;
   return (
-    <ActionDialog pipeline={name} onClose={() => { query.refresh(); refreshLag(); staleness.refresh(); }}>
+    <ActionDialog pipeline={name} onClose={() => { query.refresh(); refreshLag(); staleness.refresh(); corrections.refresh(); }}>
       <QueryStatus error={query.error} loading={false} />
       <Stats items={[
         ["Status", <Status pipeline={pipeline} />],
@@ -42,6 +44,7 @@ export function PipelinePage({ name }: { name: string }) {
       <StaleResults pipeline={pipeline} query={staleness} />
       <TrackedReplays name={name} mayCancel={pipeline.may_move} />
       {pipeline.may_move && pipeline.head > 0 && <ReplayForm pipeline={pipeline} />}
+      <Corrections name={name} query={corrections} />
       <div className="charts">
         <ThroughputChart bars={bars} hasOlder={earlier !== null || pruned > 0} />
         <LagChart lag={lag} empty={lagError ? `Lag is unavailable: ${lagError.message}` : lags.value ? "No lag data" : "Waiting for Kafka…"} />
@@ -55,7 +58,7 @@ export function PipelinePage({ name }: { name: string }) {
         {before !== null && <button type="button" onClick={() => setBefore(null)}>Newest</button>}
         {earlier !== null && <button type="button" onClick={() => setBefore(earlier)}>Older</button>}
         {pruned > 0 && earlier === null && <span className="quiet">Transactions up to {pruned} were pruned from the ledger.</span>}
-        {timeline.compacted > 0 && <span className="quiet">Transactions up to {timeline.compacted} are compacted and cannot be replayed.</span>}
+        {timeline.compacted > 0 && <span className="quiet">Transactions up to {timeline.compacted} are compacted.</span>}
       </div>
       <h2>Phase durations</h2>
       <Table label="Phase durations" head={["Phase", "Median", "95th percentile", "Transactions"]} empty="No committed transactions.">

@@ -21,7 +21,7 @@ export function ReplayForm({ pipeline }: { pipeline: Pipeline }) {
         <label>To <input maxLength={100} aria-describedby="date-help" placeholder="Now" value={until} onChange={(e) => setUntil(e.target.value)} /></label>
         <ActionButton submit disabled={!from.trim()} action={action} />
       </form>
-      <small id="date-help">Kafka timestamps in {pipeline.timezone}, such as 2026-03-02, 2 March 2026 14:30 or yesterday. An end without a time includes that whole day. You see a preview first.</small>
+      <small id="date-help">{pipeline.event_time ? `Values of the column ${pipeline.event_time}` : "Kafka timestamps"} in {pipeline.timezone}, such as 2026-03-02, 2 March 2026 14:30 or yesterday. An end without a time includes that whole day. You see a preview first.</small>
     </section>
   );
 }

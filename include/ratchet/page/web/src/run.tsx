@@ -4,7 +4,7 @@ import { Badge, CodeVersion, Message, QueryStatus, Run, Stats, Table, Times } fr
 import { capitalize, counted, number, timestamp } from "./format";
 import { to, useQuery } from "./hooks";
 
-const TYPES = { backfill: "Backfill", dates: "Replay by date", clear: "Cleared run", queue: "Queued replays" };
+const TYPES = { load: "Load of a backlog", backfill: "Backfill", dates: "Replay by date", clear: "Cleared run", queue: "Queued replays" };
 const BADGES: Record<string, string> = { committed: "success", "in progress": "running", "given up": "error", halted: "error", "not replayed": "error" };
 
 /** Lists the transactions of a run with a request, and redirects from any other run to its latest transaction. */

@@ -18,6 +18,7 @@ function statusOf(pipeline: Pipeline): [kind: (typeof SEVERITIES)[number], label
   const refusing = attached.find((each) => each.refusal);
   if (refusing) return ["error", "Blocked", `Delivery to ${refusing.destination} failed`];
   if (pipeline.given_up_replays.length) return ["error", "Given up", givenUpCounts(pipeline)];
+  if (pipeline.pending_erasures.some((each) => each.needs_operator)) return ["error", "Erasure pending", "Needs an operator"];
   const wrong = pipeline.gaps.find((each) => each.wrong);
   if (wrong && !pipeline.replays && !inProgress(pipeline).some((each) => each.revision)) return ["error", "Wrong rows", `${wrong.sink} is partly filled`];
   if (pipeline.pause) return ["warning", "Paused", pipeline.pause.txid ? `After transaction ${pipeline.pause.txid}` : undefined];

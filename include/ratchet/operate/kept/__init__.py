@@ -1,0 +1,1 @@
+"""The upkeep of kept records: copying earlier transactions from Kafka, expiry and deletion."""
