@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from typing import LiteralString
 
@@ -38,6 +38,21 @@ _GRANTS = (
     "select format('grant %s %s on %s to %s %s', privilege_type, '(' || quote_ident(attname) || ')', {0}, role_name, "
     "case when is_grantable then 'with grant option' end)" + _PRIVILEGES
 )
+_UNAFFECTED_VIEWS = """
+select format('create or replace view %s as select %s', v.oid::regclass, (
+        select string_agg(format('null::%s %s as %I', format_type(atttypid, atttypmod),
+            'collate ' || nullif(attcollation, 0)::regcollation, attname), ', ' order by attnum)
+        from pg_attribute where attrelid = v.oid and attnum > 0)),
+    format('create or replace view %s %s as %s', v.oid::regclass,
+        'with (' || array_to_string(v.reloptions, ', ') || ')', pg_get_viewdef(v.oid))
+from pg_class v where v.relkind = 'v' and pg_has_role(v.relowner, 'usage')
+    and has_schema_privilege(v.relnamespace, 'create') and v.oid <> {0}::regclass and v.oid in (
+    select r.ev_class from pg_depend d join pg_rewrite r on d.classid = 'pg_rewrite'::regclass and r.oid = d.objid
+    left join pg_attribute a on a.attrelid = d.refobjid and a.attnum = d.refobjsubid
+    where d.refclassid = 'pg_class'::regclass and d.refobjid = {0}::regclass
+    group by r.ev_class having bool_or(a.attname = any({1}::name[])) is not true)
+"""
+"""For each dependent view that uses none of the columns: statements that detach it from the sink, and restore it."""
 
 
 def create(conn: Connection, pipeline: str, sink: Sink, existing: list[str]) -> None:
@@ -67,8 +82,11 @@ def create(conn: Connection, pipeline: str, sink: Sink, existing: list[str]) -> 
 
 
 @contextmanager
-def recreating(conn: Connection, pipeline: str, sink: Sink) -> Generator[None]:
-    """Drop the view for the block, then restore it with its column order, owner, comments and privileges."""
+def recreating(conn: Connection, pipeline: str, sink: Sink, changed: Sequence[str]) -> Generator[None]:
+    """Drop the view for the block, then restore it with its column order, owner, comments and privileges.
+
+    The user's views remain, unless they use one of the `changed` columns.
+    """
     driver, view = catalog.driver(conn), sql.Identifier(*sink.table)
 
     def read(query: LiteralString) -> list[str]:
@@ -84,11 +102,14 @@ def recreating(conn: Connection, pipeline: str, sink: Sink) -> Generator[None]:
         read(_OWNER_AND_COMMENTS),
         read(_GRANTS),
     )
+    dependents = driver.execute(sql.SQL(_UNAFFECTED_VIEWS).format(view.as_string(None), list(changed))).fetchall()
+    for detach, _ in dependents:
+        driver.execute(detach)
     driver.execute(sql.SQL("drop view {}").format(view))
     yield
     create(conn, pipeline, sink, columns)
     # Default privileges may have granted what was revoked on the old view.
-    for statement in (*read(_REVOKES), *properties, *grants):
+    for statement in (*read(_REVOKES), *properties, *grants, *(restore for _, restore in dependents)):
         driver.execute(statement)
 
 

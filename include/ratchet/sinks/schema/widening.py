@@ -130,7 +130,7 @@ def apply(conn: Connection, pipeline: str, sink: Sink, changes: Sequence[Widened
         return
     has_view = sink.is_view and catalog.kind_of(conn, *sink.table)
     try:
-        with views.recreating(conn, pipeline, sink) if has_view else nullcontext():
+        with views.recreating(conn, pipeline, sink, [each.column for each in changes]) if has_view else nullcontext():
             for relation in map(catalog.relation_of, sink.tables):
                 _alter(conn, relation, [change for change in changes if change.table == ".".join(relation)])
     except (errors.DependentObjectsStillExist, errors.FeatureNotSupported) as error:
