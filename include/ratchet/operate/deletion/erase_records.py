@@ -28,6 +28,7 @@ from ratchet.operate.replays.advice import lookup_warning
 from ratchet.operate.snapshot.versions import summaries
 from ratchet.protocol import erasures, orphans, replays
 from ratchet.protocol.eligibility import Eligibility, Reason
+from ratchet.protocol.gate_kinds import Condition
 from ratchet.protocol.offsets.generations import source_of
 from ratchet.sinks.schema import validation
 from ratchet.source.kept import writer
@@ -163,6 +164,10 @@ def _plan(
             f"the replays also apply code version {spec.code_hash} to all other records of {spans(stale)}. Preview "
             f"that with `ratchet replay {spec.name} --from {stale[0]} --to {stale[-1]} --dry-run`"
         )
+        if any(isinstance(gate, Condition) for gate in spec.gates):
+            warnings.append(
+                "with other code, each Condition must hold without the erased records. If in doubt, replay first"
+            )
     problems = tuple(
         f"the sinks keep the rows of {spans([txid for txid in impossible if impossible[txid] is cause])}, which "
         f"cannot be replayed because {cause.value}"

@@ -17,6 +17,7 @@ from ratchet.formats.columnar.arrays import Rows
 from ratchet.ledger import kept
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.record_erasures import Position
+from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.topics import Topics
@@ -38,6 +39,8 @@ MAX_RECORDS = 1_000_000
 _EXAMPLES = 5
 _DISTINCTIVE_BYTES = 5
 """A shorter value occurs in other records by chance."""
+_Key = tuple[str, bytes]
+"""A topic and a Kafka key."""
 
 
 class Location(NamedTuple):
@@ -79,6 +82,12 @@ class _Chunk:
         partition, offsets = self.records.column("_partition")[0].as_py(), records.column("_offset").to_numpy()
         return [Location(self.txid, partition, each) for each in (offsets if mask is None else offsets[mask]).tolist()]
 
+    def keys(self, records: pa.RecordBatch, mask: Rows) -> dict[Location, _Key]:
+        keys = zip(
+            self.locations(records, mask), records.column("_key").filter(pa.array(mask)).to_pylist(), strict=True
+        )
+        return {at: (self.topic, key) for at, key in keys if key is not None}
+
 
 class Search:
     """Searches the transactions up to `line.head`. Each is read in its own snapshot, and nothing is locked."""
@@ -98,7 +107,7 @@ class Search:
         self.searched = Txids()
         self.skipped_topics = set[str]()
         self.mixed, self.undecodable, self.mentions, self.needed_deletions = Sample(), Sample(), Sample(), Sample()
-        self._keys = defaultdict[str, set[bytes]](set)
+        self._keys, self._deletions = dict[Location, _Key](), dict[Location, _Key]()
         self._has_deletions = False
 
     def run(self) -> None:
@@ -109,7 +118,7 @@ class Search:
             self.searched = totals.txids & Txids.between(wanted[0], min(wanted[-1], self.line.head))
         for chunk in self._chunks():
             self._match(chunk)
-        if self._has_deletions and any(self._keys.values()) and self.conditions.offset is None:
+        if self._has_deletions and self._keys and self.conditions.offset is None:
             self._follow_keys()
 
     def by_txid(self) -> dict[int, list[Position]]:
@@ -125,20 +134,31 @@ class Search:
         """Leave out the deletions without which an Upsert would show a row that this erasure does not remove."""
         if not self.matches or self.conditions.offset is not None:
             return
+        needed, keys = set[Location](), set[tuple[int, _Key]]()
+        for at, is_deletion, hidden in self._hidden_rows(conn):
+            if at.txid in unreplayable or (hidden in self.matches and hidden.txid not in unreplayable):
+                continue
+            if is_deletion:
+                needed.add(at)
+            elif at in self._keys:
+                # A delta omits a deletion that a later record of its transaction supersedes.
+                keys.add((at.txid, self._keys[at]))
+        self._keep(needed | {at for at, key in self._deletions.items() if (at.txid, key) in keys} & self.matches)
+
+    def _hidden_rows(self, conn: Connection) -> Iterator[tuple[Location, bool, Location]]:
+        """Yield each match in an Upsert's deltas, whether it is a deletion, and each row that it may override."""
         columns = (func.unnest(literal(list(each), ARRAY(BigInteger))) for each in zip(*self.matches, strict=True))
-        matched, needed = select(*columns), set[Location]()
+        matches = select(*columns)
         for sink in (each for each in sinks_of(self.spec) if isinstance(each, Upsert)):
-            deletion, row = sink.delta.alias("deletion"), sink.delta.alias("deleted")
-            at, row_at = (each.c["_txid", "_partition", "_offset"] for each in (deletion, row))
-            is_earlier = row.c._txid <= (self.line.head if sink.order else deletion.c._txid)
-            for same_key in same_keys(deletion, row, sink.key_names):
-                query = select(*at, *row_at).where(deletion.c._deleted, tuple_(*at).in_(matched))
+            match, row = sink.delta.alias("matched"), sink.delta.alias("hidden")
+            at, row_at = (each.c["_txid", "_partition", "_offset"] for each in (match, row))
+            is_relevant = match.c._deleted | among(match.c._txid, list({each.txid for each in self._deletions}))
+            is_earlier = row.c._txid <= (self.line.head if sink.order else match.c._txid)
+            for same_key in same_keys(match, row, sink.key_names):
+                query = select(*at, match.c._deleted, *row_at).where(is_relevant, tuple_(*at).in_(matches))
                 query = query.where(same_key, is_earlier, ~row.c._deleted)
                 for pair in conn.execute(query, execution_options={"yield_per": 10_000}):
-                    first, second = Location(*pair[:3]), Location(*pair[3:])
-                    if first.txid not in unreplayable and (second not in self.matches or second.txid in unreplayable):
-                        needed.add(first)
-        self._keep(needed)
+                    yield Location(*pair[:3]), pair[3], Location(*pair[4:])
 
     def _match(self, chunk: _Chunk) -> None:
         records = self.conditions.select(chunk.topic, chunk.records)
@@ -153,7 +173,7 @@ class Search:
             self.matches.update(chunk.locations(records, verdicts.matches))
             self.mixed.add(chunk.locations(records, verdicts.matches & verdicts.others))
             self.undecodable.add(chunk.locations(records, ~verdicts.decoded))
-            self._keys[chunk.topic].update(_keys_of(records, verdicts.matches))
+            self._keys |= chunk.keys(records, verdicts.matches)
             self._has_deletions |= bool(verdicts.deletions.any())
             self._note_mentions(chunk, records.filter(pa.array(~verdicts.matches & ~verdicts.deletions)))
         self._check_size(len(self.matches))
@@ -166,16 +186,17 @@ class Search:
 
     def _follow_keys(self) -> None:
         """Add the deletions of the matches' Kafka keys, unless the key also has other customers' records."""
-        wanted = {topic: pa.array(keys, pa.binary()) for topic, keys in self._keys.items() if keys}
-        deletions, shared = dict[Location, tuple[str, bytes]](), set[tuple[str, bytes]]()
+        keys, deletions, shared = set(self._keys.values()), self._deletions, set[_Key]()
+        wanted = {
+            name: pa.array([key for topic, key in keys if topic == name], pa.binary()) for name in self.by_topic()
+        }
         for chunk in self._chunks():
             if chunk.topic not in wanted or chunk.matcher is None:
                 continue
             records = chunk.records.filter(pc.is_in(chunk.records.column("_key"), wanted[chunk.topic]))
             verdicts = chunk.matcher.compare(records)
-            keys = ((chunk.topic, key) for key in _keys_of(records, verdicts.deletions))
-            deletions.update(zip(chunk.locations(records, verdicts.deletions), keys, strict=True))
-            shared.update((chunk.topic, key) for key in _keys_of(records, verdicts.others & ~verdicts.deletions))
+            deletions |= chunk.keys(records, verdicts.deletions)
+            shared.update(chunk.keys(records, verdicts.others & ~verdicts.deletions).values())
             self._check_size(len(deletions))
         self.matches.update(at for at, key in deletions.items() if key not in shared)
         self._keep({at for at, key in deletions.items() if key in shared} & self.matches)
@@ -215,7 +236,3 @@ class Search:
         versions = code_versions.load(conn, spec.name, hashes)
         earlier = [versions[each] for each in hashes if each in versions]
         return Matcher(topic, source, conditions, earlier, endpoints_for(conn, spec, txid, self._endpoints))
-
-
-def _keys_of(records: pa.RecordBatch, mask: Rows) -> list[bytes]:
-    return records.column("_key").filter(pa.array(mask)).drop_null().to_pylist()

@@ -1,0 +1,48 @@
+"""A sandbox that erases kept records, and searches its whole database."""
+
+from ratchet import Accumulate, Append, Json, Pipeline, Topic, Upsert
+from ratchet.operate.deletion.erase_records import erase_records
+from ratchet.protocol import erasures
+from ratchet.source.kept import codec
+from ratchet.testing import Record
+from tests.ledger.retention.sandbox import AUDIT, OperatedSandbox
+
+ALICE, BOB = "alice@example.org", "bob@example.org"
+FIELDS = "customer string not null, amount int"
+ORDERS = Append("orders", columns=f"id int, {FIELDS}")
+TOTALS = Accumulate("totals", key="customer string not null", sum="amount int")
+LATEST = Upsert("latest", key="id int not null", columns=FIELDS)
+
+
+def spec_of(*sinks, value=None, tombstones="dead_letter", **options):
+    source = Topic("t", value=value or Json(FIELDS), key="id int not null", tombstones=tombstones)
+    return Pipeline(name="shop", source=source, sinks=sinks or [ORDERS], **{"keep_records": "forever"} | options)
+
+
+def order(number, customer, amount=1):
+    return Record({"customer": customer, "amount": amount}, key=number)
+
+
+class ErasingSandbox(OperatedSandbox):
+    def erase_records(self, dry_run=False, confirm=None, **key):
+        key, options = {name: str(value) for name, value in key.items()}, {"dry_run": dry_run, "confirm": confirm}
+        return erase_records(self.ledger, self.spec, key, *AUDIT, endpoints=self._endpoints, **options)
+
+    def pending(self):
+        with self.ledger.snapshot() as conn:
+            return erasures.pending(conn, self.spec.name, self.spec)
+
+    def dump(self):
+        """Return every table as text, with the kept records decompressed."""
+        names = self.query(
+            "select format('%I.%I', schemaname, tablename) as name from pg_tables "
+            "where schemaname !~ '^(pg_|information_schema)'"
+        )
+        each = "select '{0}' as name, string_agg(t::text, '' order by t::text) as text from {0} t"
+        rows = self.query(" union all ".join(each.format(row["name"]) for row in names))
+        chunks = self.query("select data from ratchet.kept_chunks order by 1")
+        records = [codec.decode(row["data"], 0).to_pylist() for row in chunks]
+        return {row["name"]: row["text"] or "" for row in rows} | {"ratchet.kept_chunks": str(records)}
+
+    def tables_with(self, value):
+        return {name for name, text in self.dump().items() if value in text or value.encode().hex() in text}
