@@ -168,7 +168,9 @@ class Eligibility:
         """Return the last load or replay. Raises NotRevisable unless a release can add rows to it."""
         name = self.spec.name
         export = f"export the dead letters with `ratchet dlq {name} --out FILE` and produce them again"
-        refusal = self._first([txid], self._outside_history, self._erased).get(txid)
+        # A release reads only dead letters, so it needs no kept records.
+        rules = [self._erased] if erasures.affected_txids(self.conn, name, txid, txid) else []
+        refusal = self._first([txid], self._outside_history, *rules).get(txid)
         if problem := refusal.message if refusal else self._committer(txid):
             raise NotRevisable(f"{name}: {problem}" + (f". To load them, {export}" if txid <= self.line.head else ""))
         if record_erasures.outdated(self.conn, name, txid, txid):

@@ -24,15 +24,20 @@ from ratchet import (
 from ratchet.cli import app
 from ratchet.errors import Fenced, IllegalMove, NotRevisable, Refused, ReplayLoss, StageMismatch
 from ratchet.ledger import kept, steps
+from ratchet.ledger.connection import Ledger
 from ratchet.operate import preview_ranges
 from ratchet.operate.delivery.destinations import How
+from ratchet.operate.migrate import migrate
 from ratchet.operate.replays import replay
+from ratchet.operate.roles import grant
+from ratchet.operate.snapshot.status import status
 from ratchet.source.kept import writer
 from ratchet.testing import Record, sandbox
 from ratchet.testing.records import batch_of
 from ratchet.values.endpoint import Endpoint
 from tests.ledger.recomputing import recomputed
 from tests.ledger.retention.sandbox import AUDIT, ids_in
+from tests.ledger.test_roles import roles  # noqa: F401
 
 from .sandbox import ALICE, BOB, FIELDS, LATEST, ORDERS, TOTALS, order, spec_of
 
@@ -139,7 +144,7 @@ def test_pending_while_detached(open_box, how):
     assert not box.pending() and not box.tables_with(ALICE) and not warehouse.tables_with(ALICE)
 
 
-@slow
+@pytest.mark.all
 def test_removed_destination_needs_a_rebuild(open_box):
     sink = copied(TOTALS)
     box, warehouse = delivering(open_box, sink)
@@ -226,7 +231,7 @@ def test_unfinished_revision_is_fenced(box, action, step):
     assert box.ids("orders") == [2] and not box.tables_with(ALICE) and not box.pending() and box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_interruption_at_every_write(box):
     box.commit([order(5, ALICE)])
     before, left = box.dump(), 0
@@ -277,7 +282,7 @@ def test_gates_allow_for_the_erasure(open_box):
         box.replay(1)
 
 
-@slow
+@pytest.mark.all
 def test_newer_code_and_ratio_gates(open_box):
     gates = [MaxDeadLetters(0.3), MaxChange("orders", 1.5)]
     box = open_box(spec_of(gates=gates))
@@ -300,23 +305,23 @@ def test_loss_check_allows_for_the_erasure(open_box):
     assert not box.tables_with(ALICE)
 
 
-@slow
+@pytest.mark.all
 def test_failed_replay_stays_pending(box):
     box.deploy(spec_of(value=Json("customer string not null, amount int from cost")))
     box.erase_records(customer=ALICE)
     with pytest.raises(ReplayLoss):
         box.commit()
-    assert box.pending()[0].needs_operator
+    assert status(box.ledger, "shop").pending_erasures[0].needs_operator
     box.deploy(spec_of())
     box.erase_records(customer=ALICE)
     box.commit()
     assert not box.pending() and not box.tables_with(ALICE)
 
 
-@slow
+@pytest.mark.all
 def test_closed_periods_and_released_records(open_box):
     value = Json(f"{FIELDS}, at timestamp from _timestamp")
-    box = open_box(spec_of(value=value, close=Periods("at")))
+    box = open_box(spec_of(value=value, close=Periods("at", every="day", lateness=timedelta(hours=1))))
     now = datetime(2024, 1, 5, tzinfo=UTC)
     box.commit([order(1, ALICE), order(2, BOB)])
     assert box.close_periods(now)
@@ -327,6 +332,22 @@ def test_closed_periods_and_released_records(open_box):
     assert box.erase_records(customer=ALICE).rows == {1: 1, 2: 1, 3: 1}
     box.commit()
     assert box.ids("orders") == [2, 4] and not box.tables_with(ALICE) and box.close_periods(now)["restated"]
+
+
+@pytest.mark.all
+def test_privileges(open_box, roles):  # noqa: F811
+    derived = Accumulate("derived", of="latest", key="customer string not null", sum="amount int")
+    box = open_box(spec_of(ORDERS, LATEST, derived))
+    migrate(roles.url(roles.owner), [box.spec])
+    with Ledger(roles.url(roles.owner)) as owner, owner.begin() as conn:
+        grant(conn, [box.spec], roles.pipeline, roles.reader)
+    box.url = roles.url(roles.pipeline)
+    with Ledger(box.url) as box._ledger, Ledger(roles.url(roles.reader)) as reader:
+        box.commit(RECORDS)
+        box.erase_records(customer=ALICE)
+        assert status(reader, "shop").pending_erasures
+        box.commit()
+        assert not status(reader, "shop").pending_erasures and not box.tables_with(ALICE)
 
 
 @slow
