@@ -17,7 +17,7 @@ import psycopg
 from benchmarks.command import console
 from benchmarks.end_to_end import airflow_runs, flink, report
 from benchmarks.end_to_end.contestants import Contest
-from benchmarks.end_to_end.workloads import CONTESTANTS, FLINK, OTHER_WORKLOADS, RATCHET, THREADS, WORKLOADS
+from benchmarks.end_to_end.workloads import CONTESTANTS, FLINK, KEEPING, OTHER_WORKLOADS, RATCHET, THREADS, WORKLOADS
 from benchmarks.works import WORKS as THREADED_WORKLOADS
 from ratchet.dev.stack import CHECKOUT, CORES, Stack
 
@@ -41,9 +41,9 @@ def main() -> None:
         raise SystemExit("The selected contestants run none of the selected workloads. Change WORKS or CONTESTANTS.")
     needed = set().union(*entrants.values())
     servers = {"postgres", "kafka"}
-    if needed & {RATCHET, THREADS, *OTHER_WORKLOADS}:
+    if needed & {RATCHET, KEEPING, THREADS, *OTHER_WORKLOADS}:
         servers.add("connect")
-    if needed & {RATCHET, *OTHER_WORKLOADS}:
+    if needed & {RATCHET, KEEPING, *OTHER_WORKLOADS}:
         servers.add("airflow")
 
     # Without this, SIGTERM would skip the stack's shutdown and leave Airflow's workers running.
@@ -57,8 +57,8 @@ def main() -> None:
     }
     if FLINK in needed:
         flink.build(HOME / "flink")
-    deployed = entrants.keys() | needed.intersection(OTHER_WORKLOADS)
-    env = airflow_runs.write_project(HOME / "project", (WORKLOADS[name] for name in deployed), options.records)
+    deployed = [WORKLOADS[name].for_contestant(each) for name, selected in entrants.items() for each in selected]
+    env = airflow_runs.write_project(HOME / "project", deployed, options.records)
     with (
         Stack(
             HOME, servers, env=env, lasting=True, before_airflow=_reset, alter=flink.allow_prepared_transactions

@@ -35,12 +35,12 @@ _COMMITTED = """
 """The committed records, the undelivered commits, and the time of the last commit or delivery."""
 
 
-def spec_arguments(workload: Workload, backlog: Backlog, is_warmup: bool) -> tuple[str, ...]:
+def spec_arguments(workload: Workload, backlog: Backlog, is_warmup: bool) -> tuple[str, str, str, str, str, bool]:
     """Return the arguments of `build_spec`."""
     name = workload.pipeline_name(is_warmup)
     # A topic that grows between phases is created anew for each turn.
     topic = OUTPUT_PREFIX + name if len(workload.phases) > 1 else backlog.topic
-    return name, workload.name, topic, workload.columns, str(LAKES)
+    return name, workload.name, topic, workload.columns, str(LAKES), workload.keep_records
 
 
 def write_project(folder: Path, workloads: Iterable[Workload], records: int) -> dict[str, str]:

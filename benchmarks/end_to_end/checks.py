@@ -19,9 +19,12 @@ from benchmarks.backlog import ACCOUNTS, COLUMNS, KINDS, Backlog, account
 from ratchet import Json
 from ratchet.formats.port import Use
 from ratchet.formats.unwrapping import decoder_of
+from ratchet.ledger import kept
+from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import OffsetRange
 from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.kafka import Kafka
+from ratchet.source.kept import reader
 
 PRIME = 2**31 - 1
 _SAMPLE = 1_000
@@ -60,6 +63,16 @@ def check_topic(topic: str, backlog: Backlog) -> None:
     decoder = decoder_of(Json(COLUMNS), Use())
     batches = ColumnarSource(backlog.kafka).read(ranges)
     check_batches(topic, (decoder.decode(batch.column("_value")).columns for batch in batches), backlog)
+
+
+def check_kept(url: str, pipeline: str, backlog: Backlog) -> int:
+    """Return the bytes of a pipeline's kept records. Raises WrongOutput unless it has as many as the backlog."""
+    with Ledger(url) as ledger, ledger.snapshot() as conn:
+        manifests = list(kept.manifests(conn, pipeline))
+        count = sum(len(batch) for manifest in manifests for batch in reader.read(conn, manifest))
+    if count != backlog.records:
+        raise WrongOutput(f"{pipeline} kept {count:,} of {backlog.records:,} records.")
+    return sum(manifest.contents.bytes for manifest in manifests)
 
 
 def check_batches(output: str, batches: Iterable[pa.RecordBatch], backlog: Backlog) -> None:

@@ -19,7 +19,7 @@ from benchmarks.drain import Drain
 from benchmarks.end_to_end import airflow_runs, checks, flink, memory
 from benchmarks.end_to_end.cpu import CpuMeter
 from benchmarks.end_to_end.specs import OUTPUT_PREFIX, build_spec
-from benchmarks.end_to_end.workloads import FLINK, OTHER_WORKLOADS, STREAMING, THREADS, WORKLOADS, Workload
+from benchmarks.end_to_end.workloads import FLINK, STREAMING, THREADS, Workload
 from benchmarks.streaming import APPENDED, STAGING
 from benchmarks.table import PLAIN_COLUMNS, append, checkpoint, make, renew, spec_of
 from benchmarks.works.accumulate import check_totals
@@ -43,7 +43,7 @@ class Measurement:
     cpu: dict[str, float]
     """CPU seconds of the machine and of each process group."""
     counts: dict[str, int] = field(default_factory=dict)
-    """The numbers of Airflow tasks, DAG runs, transactions and slices."""
+    """The numbers of Airflow tasks, DAG runs, transactions and slices, and the size of kept records."""
     worker_mib: int | None = None
     """The peak resident memory of the largest Spark Python worker."""
 
@@ -79,8 +79,7 @@ class Contest(Bench):
     def _run(self, contestant: str, workload: Workload, is_warmup: bool) -> list[Measurement]:
         """Return one measurement for each phase of the workload."""
         has_update = len(workload.phases) > 1
-        if contestant in OTHER_WORKLOADS:
-            workload = WORKLOADS[contestant]
+        workload = workload.for_contestant(contestant)
         backlog = workload.backlog(self.stack.kafka, self.records, is_warmup)
         phases = [backlog, replace(backlog, version=2)] if has_update else [backlog]
         for phase in phases:
@@ -110,6 +109,8 @@ class Contest(Bench):
             figures = airflow_runs.drain(self.stack, spec, number * backlog.records)
             measurements.append(Measurement(*figures, memory.read_peak(self.stack)))
             self._check_sink(workload, spec, backlog)
+            if workload.keep_records:
+                measurements[-1].counts["MiB kept"] = checks.check_kept(self.url, spec.name, backlog) // 2**20
         self._drop_pipeline(spec)
         if is_source:
             self._delete_topics([topic])

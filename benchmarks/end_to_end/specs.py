@@ -12,7 +12,7 @@ OUTPUT_PREFIX = "bench_output_"
 """The prefix of the topics that are written during a turn."""
 
 
-def build_spec(name: str, workload: str, topic: str, columns: str, lake_folder: str) -> Pipeline:
+def build_spec(name: str, workload: str, topic: str, columns: str, lake_folder: str, keep: bool = False) -> Pipeline:
     """Return a pipeline that runs `workload` on a JSON topic and fills the sink `NAME_rows`."""
     table = f"{name}_rows"
     match workload:
@@ -33,4 +33,6 @@ def build_spec(name: str, workload: str, topic: str, columns: str, lake_folder: 
     transform = f"benchmarks.end_to_end.transforms:{name}" if workload == "dataframe" else None
     value = Json(columns)
     source = Topic(None, pattern=rf"{topic}\d+", value=value) if workload == "topics" else Topic(topic, value=value)
-    return Pipeline(name=name, source=source, transform=transform, sinks=[sink])
+    return Pipeline(
+        name=name, source=source, transform=transform, sinks=[sink], keep_records="forever" if keep else None
+    )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from benchmarks import wide
 from benchmarks.backlog import COLUMNS, PARTITIONS, Backlog, Form
@@ -13,7 +13,9 @@ DELTA, UPSERT, ONE_TOPIC = OTHER_WORKLOADS = ("delta", "upsert", "partitions")
 """Contestants that are ratchet through Airflow with another workload."""
 RATCHET, FLINK, STREAMING, THREADS = "ratchet", "flink", "streaming", "threads"
 """ratchet through Airflow, Flink, Structured Streaming, and ratchet with threads for Airflow."""
-CONTESTANTS = (RATCHET, FLINK, STREAMING, THREADS, *OTHER_WORKLOADS)
+KEEPING = "keeping"
+"""ratchet through Airflow with `keep_records`."""
+CONTESTANTS = (RATCHET, KEEPING, FLINK, STREAMING, THREADS, *OTHER_WORKLOADS)
 
 
 @dataclass(frozen=True)
@@ -28,6 +30,15 @@ class Workload:
     form: Form = "json"
     source: type[Backlog] = Backlog
     partitions: int = PARTITIONS
+    keeping_cost: float | None = None
+    """The target for the time with `keep_records`, as a multiple of the time without it."""
+    keep_records: bool = False
+
+    def for_contestant(self, contestant: str) -> Workload:
+        """Return the workload that a contestant runs."""
+        if contestant in OTHER_WORKLOADS:
+            return WORKLOADS[contestant]
+        return replace(self, keep_records=contestant == KEEPING)
 
     @property
     def phases(self) -> tuple[str, ...]:
@@ -36,11 +47,12 @@ class Workload:
 
     @property
     def contestants(self) -> tuple[str, ...]:
-        return (RATCHET, *self.speedups)
+        return (RATCHET, *([KEEPING] if self.keeping_cost else []), *self.speedups)
 
     @property
     def aims(self) -> list[Aim]:
-        return [Aim(RATCHET, "times as fast as", speedup, peer) for peer, speedup in self.speedups.items()]
+        aims = [Aim(RATCHET, "times as fast as", speedup, peer) for peer, speedup in self.speedups.items()]
+        return [*aims, Aim(KEEPING, "times the time of", self.keeping_cost, RATCHET)] if self.keeping_cost else aims
 
     @property
     def columns(self) -> str:
@@ -48,7 +60,8 @@ class Workload:
 
     def pipeline_name(self, is_warmup: bool) -> str:
         """Return the name of ratchet's pipeline. The warm-up has its own, because it reads a smaller topic."""
-        return f"{self.name}_warmup" if is_warmup else self.name
+        name = f"{self.name}_{KEEPING}" if self.keep_records else self.name
+        return f"{name}_warmup" if is_warmup else name
 
     def backlog(self, kafka: dict[str, str], records: int, is_warmup: bool) -> Backlog:
         """Describe the input topic without filling it. Structured Streaming reads it as one micro-batch."""
@@ -64,9 +77,9 @@ class Workload:
 WORKLOADS = {
     workload.name: workload
     for workload in (
-        Workload("append", {FLINK: 1.5, THREADS: 0.8}),
+        Workload("append", {FLINK: 1.5, THREADS: 0.8}, keeping_cost=1.25),
         Workload("dataframe", {STREAMING: 1.5}),
-        Workload("wide", {STREAMING: 3}, divisor=8, form="wide"),
+        Workload("wide", {STREAMING: 3}, divisor=8, form="wide", keeping_cost=1.25),
         Workload("accumulate", {FLINK: 1.2}),
         Workload("upsert", {FLINK: 0.8}, divisor=4, source=RandomKeys),
         Workload("first", {UPSERT: 1}, divisor=4, source=RandomKeys),

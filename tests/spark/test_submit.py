@@ -163,6 +163,7 @@ def test_a_submitted_driver_writes_what_statements_in_sql_give(work, ledger_url,
             delta = sql.Identifier(*work.relations[name])
             query = sql.SQL("select _offset, {} from {}").format(sql.SQL(columns), delta)
             found[name] = sorted(conn.execute(query).fetchall())
+        assert conn.execute("select kept -> 'records' from ratchet.slices").fetchall() == [(10,)]
     assert found["selecting"] == [(a, a * 2) for a in range(4, 9)]
     assert found["parts"] == [(a, a, part, part) for a in range(9) if a != 3 for part in range(a % 3 + 1)]
     assert [offset for offset, _ in found[DEAD_LETTERS]] == [3, 9]

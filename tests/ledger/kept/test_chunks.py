@@ -1,12 +1,16 @@
 """Chunks return exactly the records that were written."""
 
+from base64 import b64decode
+from unittest.mock import patch
+
 import pyarrow as pa
 import pyarrow.compute as pc
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ratchet.ledger import kept
-from ratchet.ledger.work import OffsetRange
+from ratchet.ledger.work import OffsetRange, divided
 from ratchet.source.kept import codec, reader, writer
 from ratchet.source.port import SCHEMA
 
@@ -29,6 +33,36 @@ def test_round_trip_of_a_slice(records):
     decoded.validate(full=True)
     assert decoded.equals(batch(rows[1:-1]))
     assert data == codec.encode(batch(rows[1:-1])), "a chunk must hold no bytes of its neighbors"
+
+
+def test_version_1_stays_readable():
+    data = b64decode(
+        "ARAAAAAZAAAAKLUv/SAQgQAABQAAAAAAAAAEAAAAAAAAABAAAAAZAAAAKLUv/SAQgQAA///////////pAwAAAAAAAAgAAAARAAAAKLUv/SAI"
+        "QQAAAgAAAP////8IAAAAEQAAACi1L/0gCEEAAAEAAAD/////AQAAAAoAAAAotS/9IAEJAABrCAAAABEAAAAotS/9IAhBAAD/////BQAAAAUA"
+        "AAAOAAAAKLUv/SAFKQAAdmFsdWUIAAAAEQAAACi1L/0gCEEAAAEAAAABAAAAAgAAAAsAAAAotS/9IAIRAABoaAgAAAARAAAAKLUv/SAIQQAA"
+        "AQAAAP////8BAAAACgAAACi1L/0gAQkAAHg="
+    )
+    assert codec.decode(data, 2) == batch(
+        [(2, 5, -1, b"k", None, [("h", b"x"), ("h", None)]), (2, 9, 1000, None, b"value", None)]
+    )
+    with pytest.raises(ValueError, match="format version 9"):
+        codec.decode(b"\x09" + data[1:], 2)
+
+
+def test_each_chunk_is_read_by_one_part(ledger, monkeypatch):
+    monkeypatch.setattr(writer, "CHUNK_BYTES", 300)
+    rows = [(p, n, n, None, b"v", None) for p in (0, 1) for n in range(0, 60, 2)]
+    ranges = [OffsetRange("t", 0, 3, 17), OffsetRange("t", 0, 19, 60), OffsetRange("t", 1, 0, 31)]
+    expected = [
+        row for row in rows if any(r.partition == row[0] and r.from_offset <= row[1] < r.until_offset for r in ranges)
+    ]
+    with ledger.begin() as conn:
+        manifest = writer.write(conn, "a", 1, [batch(rows)])
+        for size in (5, 37):
+            with patch.object(kept, "read", wraps=kept.read) as read:
+                batches = [each for part in divided(ranges, size) for each in reader.read(conn, manifest, ranges, part)]
+            assert pa.concat_batches(batches) == batch(expected)
+            assert read.call_count == len({call.args[2] for call in read.call_args_list}) > 4
 
 
 def test_write_read_rewrite_and_delete(ledger, monkeypatch):

@@ -11,4 +11,5 @@ PIPELINE = Pipeline(
         dead_letters="select 'three' as error from records where a = 3",
     ),
     sinks=[Append("selecting", columns="a int"), Append("parts", columns="a int, part int")],
+    keep_records="forever",
 )
