@@ -13,6 +13,7 @@ from contextlib import closing
 from importlib import import_module
 from pathlib import Path
 from typing import TextIO
+from unittest.mock import patch
 
 import psycopg
 import pytest
@@ -29,6 +30,7 @@ from ratchet.dev.stack.server import Server
 from ratchet.spec.pipeline import Pipeline
 
 from .databases import Databases
+from .statements import STATEMENTS
 
 pytest_plugins = ["tests.selection"]
 
@@ -63,6 +65,12 @@ def pytest_collection_finish() -> None:
     """Look for none in what has been imported."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def shared_statements() -> Iterator[None]:
+    with patch("ratchet.ledger.connection.StatementCache", lambda: STATEMENTS):
+        yield
 
 
 @pytest.fixture(scope="session")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from sqlalchemy import event
 from sqlalchemy.dialects.postgresql import Insert
 
@@ -16,6 +17,11 @@ from ratchet.protocol.failures import last_error
 from ratchet.protocol.follow_up_runs import asked_revision
 
 from ..staging import SPEC, prepare, start
+
+
+@pytest.fixture
+def shared_statements():
+    """Leave the product's own cache in place."""
 
 
 def test_runs_use_every_precompiled_statement_with_their_own_parameters(ledger, log, monkeypatch):

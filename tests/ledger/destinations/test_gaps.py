@@ -147,7 +147,7 @@ def test_pruned_commit_of_another_sink_is_no_gap(warehouse):
     box = warehouse(spec)
     box.commit(rows(1))
     box.detach(COPY)
-    box.deploy(spec.model_copy(update={"sinks": [Append("other", columns="id int")]}))
+    box.deploy(spec.model_copy(update={"sinks": [Append("other", columns="id bigint")]}))
     box.commit(rows(2))
     box.deploy(spec)
     box.commit(rows(3))
