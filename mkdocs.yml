@@ -47,6 +47,7 @@ nav:
   - Guides:
       - guides/pipelines.md
       - guides/transforms.md
+      - guides/backfill.md
       - guides/formats.md
       - guides/debezium.md
       - guides/mirror.md

@@ -24,6 +24,7 @@ SHARED_SERVERS = (
     "tests/adoption",
     "tests/backfill",
     "tests/everyday",
+    "tests/history",
     "tests/upgrade",
 )
 """Packages whose modules share an expensive set-up, and therefore one process."""

@@ -1,0 +1,1 @@
+"""Corrections through a real Airflow, after Kafka has deleted the records."""
