@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING, Annotated, ClassVar, Literal
 
 import sqlalchemy as sa
 from pydantic import Field, field_validator, model_validator
-from sqlalchemy import FromClause, cast, func, select
+from sqlalchemy import Connection, FromClause, Table, cast, func, select
 
+from ratchet.ledger.faults import Faults
+from ratchet.sinks import subtotals
 from ratchet.sinks.bulk_merge import Update
-from ratchet.sinks.keyed import Keyed
-from ratchet.sinks.port import Delta
+from ratchet.sinks.keyed import Keyed, make_room
+from ratchet.sinks.port import Check, Delta, Touched
 from ratchet.sinks.types import ALL, POSITION, TXID
 from ratchet.spec.columns import IDENTIFIER, Column, parse_columns
 from ratchet.spec.declaration import LONGEST_NAME, sink_columns
@@ -204,8 +206,38 @@ class Accumulate(Keyed, frozen=True):
     def reduced(self, deltas: FromClause, names: Sequence[str]) -> sa.Select:
         keys = [deltas.c[n] for n in self.key_names]
         measures = [n for n in names if n not in self.key_names]
-        wholes = [cast(_whole(self._part(m), deltas.c[m]), deltas.c[m].type).label(m) for m in measures]
+        wholes = [cast(self._aggregate(deltas.c[m]), deltas.c[m].type).label(m) for m in measures]
         return select(*keys, *wholes, func.max(deltas.c._txid).label(TXID.name)).group_by(*keys)
+
+    def _aggregate(self, measure: sa.ColumnElement) -> sa.ColumnElement:
+        return getattr(func, self._part(measure.name))(measure)
+
+    def replace(self, conn: Connection, of: Delta, head: int) -> Touched:
+        subtotals.discard(conn, self.delta, of.txid, of.txid)
+        return super().replace(conn, of, head)
+
+    def merge(self, conn: Connection, after: int, until: int) -> int:
+        subtotals.discard(conn, self.delta, 0, until)
+        return super().merge(conn, after, until)
+
+    def _fold_up_to(
+        self, conn: Connection, of: Delta, folded: Table, wanted: Table, same_key: sa.ColumnElement[bool], head: int
+    ) -> None:
+        if head < subtotals.MIN_HEAD:
+            super()._fold_up_to(conn, of, folded, wanted, same_key, head)
+        else:
+            subtotals.Subtotals(conn, self, head, self._aggregate).recompute(folded, wanted, same_key, of.txid)
+
+    def verify_state(self, conn: Connection, since: int, head: int) -> Check:
+        check, faults = super().verify_state(conn, since, head), Faults()
+        if head >= subtotals.MIN_HEAD:
+            make_room(conn)
+            for first, last in subtotals.Subtotals(conn, self, head, self._aggregate).damaged(since):
+                faults.add(
+                    f"the cached subtotals of transactions {first} to {last} differ from their deltas. Replay one of "
+                    "these transactions to discard them"
+                )
+        return Check(check.what, check.checked, (*check.faults, *faults.lines))
 
     def _part(self, measure: str) -> str:
         """Which of sum, min and max a measure is, also one that the spec has no more; a count is a sum of ones."""
@@ -221,11 +253,6 @@ class Accumulate(Keyed, frozen=True):
 def _sum_type(column: Column) -> Type:
     """A sum needs room: bigint for integers, 38 digits for decimals; what does not fit raises, never wraps."""
     return Decimal(38, column.type.scale) if isinstance(column.type, Decimal) else BIGINT
-
-
-def _whole(part: str, column: sa.ColumnElement) -> sa.ColumnElement:
-    """The aggregate over many rows."""
-    return getattr(func, part)(column)
 
 
 def _join(part: str, old: sa.ColumnElement, new: sa.ColumnElement) -> sa.ColumnElement:

@@ -7,25 +7,31 @@ existing one. That protects against concurrent writers, which the pipeline lock 
 from __future__ import annotations
 
 from collections.abc import Generator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy import (
     ClauseElement,
+    ColumnCollection,
     ColumnElement,
     Connection,
     Executable,
     Subquery,
     Table,
     and_,
+    func,
     insert,
     select,
     text,
     true,
 )
+from sqlalchemy.dialects import postgresql
+from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.sql.compiler import SQLCompiler
+
+from ratchet.sinks.keys import has_null
 
 MIN_ROWS = 20_000
 """A smaller delta is not worth the additional statements and the second connection."""
@@ -75,8 +81,32 @@ def write(conn: Connection, table: Table, keys: Sequence[str], rows: Subquery, u
         return conn.execute(insert(table).from_select(rows.c.keys(), select(rows)), execution_options=options).rowcount
     # The planner has no statistics for a new txid, so it cannot choose the join method.
     other_join = "mergejoin" if _has_more_rows(conn, table, _SCAN_RATIO * size) else "nestloop"
-    with _disabled(conn, "seqscan", "hashjoin", other_join):
+    with disabled_plans(conn, "seqscan", "hashjoin", other_join):
         return conn.execute(_Merge(table, keys, rows, update), execution_options=options).rowcount
+
+
+def overwrite(conn: Connection, table: Table, keys: list[str], rows: Subquery, size: int, *, is_plain: bool) -> None:
+    """Insert or replace `size` rows with distinct keys.
+
+    `is_plain` is the result of `is_supported`. Only then are unchanged rows skipped, because a trigger may need them.
+    """
+    values = [column.name for column in table.c if column.name not in keys]
+
+    def update_to(new: ColumnCollection[str, Any]) -> Update:
+        # Equality would miss some changes, such as 1.0 to 1.00 in JSON, or the sign of a zero.
+        differs = func.record_image_ne(*(func.row(*(row[name] for name in values)) for row in (table.c, new)))
+        return Update({name: new[name] for name in values}, differs if is_plain else None)
+
+    remaining = select(rows)
+    if is_plain and size >= MIN_ROWS:
+        # Another session can insert a key meanwhile. Any other violation recurs in the statement below.
+        with suppress(IntegrityError), conn.begin_nested():
+            matchable = select(rows).where(~has_null(rows, keys)).subquery("matchable rows")
+            write(conn, table, keys, matchable, update_to(matchable.c), size)
+            remaining = remaining.where(has_null(rows, keys))
+    statement = postgresql.insert(table).from_select(rows.c.keys(), remaining)
+    update = update_to(statement.excluded)
+    conn.execute(statement.on_conflict_do_update(index_elements=keys, set_=update.values, where=update.where))
 
 
 def _has_more_rows(conn: Connection, table: Table, count: int) -> bool:
@@ -84,7 +114,8 @@ def _has_more_rows(conn: Connection, table: Table, count: int) -> bool:
 
 
 @contextmanager
-def _disabled(conn: Connection, *plans: str) -> Generator[None]:
+def disabled_plans(conn: Connection, *plans: str) -> Generator[None]:
+    """Turn off planner methods, such as `seqscan`, within the block."""
     conn.exec_driver_sql("; ".join(f"set local enable_{plan} = off" for plan in plans))
     yield
     # After an error, the rollback resets the settings.

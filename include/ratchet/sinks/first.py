@@ -7,13 +7,13 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self
 
 from pydantic import field_validator, model_validator
-from sqlalchemy import ColumnCollection, Connection, FromClause, Select, select
+from sqlalchemy import ColumnCollection, ColumnElement, Connection, FromClause, Select, Table, select
 
 from ratchet.ledger.work import OffsetRange
 from ratchet.sinks import delta
 from ratchet.sinks.bulk_merge import Update
 from ratchet.sinks.keyed import Keyed
-from ratchet.sinks.keys import distinct_on
+from ratchet.sinks.keys import distinct_on, txid_of_key
 from ratchet.sinks.port import Delta, Rows
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.columns import Column, parse_columns
@@ -94,6 +94,13 @@ class First(Keyed, frozen=True):
         keys = [deltas.c[name] for name in self.key_names]
         rows = select(*(deltas.c[name] for name in (*names, TXID.name)))
         return distinct_on(rows, *keys).order_by(*keys, *(deltas.c[name] for name in (TXID.name, *_ORDER)))
+
+    def _fold_up_to(
+        self, conn: Connection, of: Delta, folded: Table, wanted: Table, same_key: ColumnElement[bool], head: int
+    ) -> None:
+        txid = txid_of_key(self.delta)
+        first = select(self.delta).where(same_key, txid <= head).order_by(txid, *self.delta.c[*_ORDER]).limit(1)
+        self._add_winners(conn, folded, wanted, first.lateral())
 
     def _update(self, new: ColumnCollection[str, Any], of: Delta) -> Update:
         return Update({})

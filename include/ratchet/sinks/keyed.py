@@ -32,7 +32,7 @@ from ratchet.ledger.faults import Faults
 from ratchet.ledger.work import counted
 from ratchet.sinks import bulk_merge, changed_keys, delta, exchanged, fingerprints
 from ratchet.sinks.checksum import MODULUS, row_hash
-from ratchet.sinks.keys import count_rows, has_null, key_hash, same_keys, temporary, txid_of_key
+from ratchet.sinks.keys import count_rows, has_null, key_hash, matches_in, same_keys, temporary, txid_of_key
 from ratchet.sinks.port import Applied, Check, Delta, Sink, Stretch, Taken, Touched, Voted
 from ratchet.sinks.storage import with_storage_parameters
 from ratchet.sinks.types import DELETED, TXID, as_hashed, sql_column, sql_name
@@ -253,36 +253,39 @@ class Keyed(Sink, frozen=True):
         make_room(conn)
         touched = temporary(conn, self._named("touched"), [self.target.c[k] for k in self.key_names])
         into, columns = self.delta, [c.name for c in self.stored]
+        versions = [delta.select_rows(of.rows, self, *self.key_names)]
         if of.release is None:
-            older = select(into).where(into.c._txid == of.txid)
+            older = select(*into.c[*self.key_names]).where(into.c._txid == of.txid)
             if of.awaited_as is not None:
-                keys = older.with_only_columns(*(into.c[k] for k in self.key_names))
-                exchanged.note(conn, of.pipeline, self.table, (of.txid, of.awaited_as), keys)
-            self._touch(conn, touched, older)
+                exchanged.note(conn, of.pipeline, self.table, (of.txid, of.awaited_as), older)
+            versions.append(older)
         elif of.release.before is not None:
             self._check_before(conn, of, of.release.before)
-        self._touch(conn, touched, delta.select_rows(of.rows, self))
+        # In key order, later statements visit each index page once.
+        keys = sa.union_all(*versions).subquery("versions")
+        conn.execute(insert(touched).from_select(self.key_names, select(keys).distinct().order_by(*keys.c)))
         count_rows(conn, touched)
         previous = None
         if of.has_totals and not (of.committed and self._delta_faults(conn, of.committed)):
-            previous = self._folded(conn, "previous", touched, head)
+            previous = self._folded(conn, of, "previous", touched, head)
         if of.release is None:
             conn.execute(delete(into).where(into.c._txid == of.txid))
         copying = insert(into).from_select(columns, delta.select_rows(of.rows, self, *columns))
         delta.check_count(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
         self._check_delta(conn, of)
-        return Touched(touched, self._folded(conn, "folded", touched, head), head, previous)
+        return Touched(touched, self._folded(conn, of, "folded", touched, head), head, previous)
 
-    def _folded(self, conn: Connection, name: str, keys: Table, head: int) -> Table:
+    def _folded(self, conn: Connection, of: Delta, name: str, keys: Table, head: int) -> Table:
         folded = temporary(conn, self._named(name), [self.delta.c[n] for n in (*self._names, TXID.name)])
-        self._fold_up_to(conn, folded, _distinct(keys), head)
+        for same_key in matches_in(conn, self.delta, keys):
+            self._fold_up_to(conn, of, folded, keys, same_key, head)
         return folded
 
     def _committed_since(self, left: Touched, head: int) -> list[sa.Select]:
         """Select the deltas of the touched keys that were committed after `replace` had folded them."""
         if head <= left.head:
             return []
-        deltas, wanted = self.delta, _distinct(left.keys)
+        deltas, wanted = self.delta, left.keys
         since = select(deltas).where(deltas.c._txid > left.head, deltas.c._txid <= head)
         since = since.cte("since").prefix_with("MATERIALIZED")
         return [select(since).join(wanted, same_key) for same_key in same_keys(since, wanted, self.key_names)]
@@ -296,7 +299,7 @@ class Keyed(Sink, frozen=True):
             return True
         for rows in self._committed_since(left, head):
             self._add(conn, left.previous, rows)
-        state, wanted = self.target, _distinct(left.keys)
+        state, wanted = self.target, left.keys
         expected = self.living(self.reduced(left.previous, self._names).subquery("reduced"))
         stored = (select(state).join(wanted, same_key) for same_key in same_keys(state, wanted, self.key_names))
         both = sa.union_all(expected, *stored).subquery("versions")
@@ -306,16 +309,19 @@ class Keyed(Sink, frozen=True):
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
         """Add to the touched keys what was committed since they were folded; what comes out replaces the state."""
         assert isinstance(left, Touched), "replace has made it"
-        wanted = _distinct(left.keys)
+        wanted = left.keys
         self._check_later(conn, of, wanted, head)
-        for rows in self._committed_since(left, head):
-            self._add(conn, left.folded, rows)
+        folded = left.folded
+        if sum(self._add(conn, folded, rows) for rows in self._committed_since(left, head)):
+            folded = temporary(conn, self._named("anew"), folded.columns)
+            self._add(conn, folded, select(left.folded))
+            left.folded.drop(conn)
         logged: dict[str, int] = {}
         if of.awaited_as is None:
-            self._put(conn, left)
+            self._put(conn, wanted, folded)
         else:
             before = changed_keys.RowSnapshot(conn, self.target, wanted)
-            self._put(conn, left)
+            self._put(conn, wanted, folded)
             logged[changed_keys.COUNT] = before.log_changes(of.pipeline, self.table, (of.txid, of.awaited_as))
         left.keys.drop(conn)
         return {**self._noted(of, self.fingerprint(conn, of.txid, self.written)), **logged}
@@ -495,44 +501,37 @@ class Keyed(Sink, frozen=True):
             self._check_deltas(conn, [committed], faults)
         return faults.lines
 
-    def _touch(self, conn: Connection, touched: Table, rows: sa.Select) -> None:
-        """Add the keys of rows of deltas."""
-        names, of = self.key_names, rows.subquery("of")
-        conn.execute(insert(touched).from_select(names, select(*(of.c[n] for n in names)).distinct()))
-
-    def _fold_up_to(self, conn: Connection, folded: Table, wanted: FromClause, head: int) -> None:
+    def _fold_up_to(
+        self, conn: Connection, of: Delta, folded: Table, wanted: Table, same_key: sa.ColumnElement[bool], head: int
+    ) -> None:
         """Fold these keys from all their deltas up to the head, where none can stand for others."""
         deltas = self.delta
-        for same_key in same_keys(deltas, wanted, self.key_names):
-            self._add(conn, folded, select(deltas).join(wanted, same_key).where(deltas.c._txid <= head))
+        self._add(conn, folded, select(deltas).join(wanted, same_key).where(deltas.c._txid <= head))
 
-    def _add(self, conn: Connection, folded: Table, rows: sa.Select) -> None:
-        """Add to what keys fold to what these rows of deltas do."""
+    def _add(self, conn: Connection, folded: Table, rows: sa.Select) -> int:
+        """Merge rows of deltas by key, add them to `folded`, and return the number of keys."""
         reduced = self.reduced(rows.subquery("chosen"), self._names)
-        conn.execute(insert(folded).from_select([c.name for c in reduced.selected_columns], reduced))
+        adding = insert(folded).from_select([c.name for c in reduced.selected_columns], reduced)
+        return conn.execute(adding.execution_options(preserve_rowcount=True)).rowcount
 
-    def _put(self, conn: Connection, touched: Touched) -> None:
+    def _add_winners(self, conn: Connection, folded: Table, wanted: Table, winner: FromClause) -> None:
+        """Add the row that a lateral subquery finds in an index for each key."""
+        rows = select(*winner.c[*folded.c.keys()]).select_from(wanted.join(winner, sa.true()))
+        with delta.in_index_order(conn):
+            conn.execute(insert(folded).from_select(folded.c.keys(), rows))
+
+    def _put(self, conn: Connection, keys: Table, folded: Table) -> None:
         """Put what the keys fold to in place of the state; a key that folds to nothing is deleted."""
-        into, names = self.target, self.key_names
-        anew = temporary(conn, self._named("anew"), into.columns)
-        columns = [c.name for c in into.columns]
-        rows = self.living(self.reduced(touched.folded, self._names).subquery("reduced"))
-        conn.execute(insert(anew).from_select([c.name for c in rows.selected_columns], rows))
-        folding = upsert(into).from_select(columns, select(*(anew.c[c] for c in columns)))
-        new = {c: folding.excluded[c] for c in columns if c not in names}
-        conn.execute(folding.on_conflict_do_update(index_elements=names, set_=new))
-        # EXCEPT takes a null for another, and hashes.
-        keys = touched.keys
-        gone = select(*(keys.c[n] for n in names)).except_(select(*(anew.c[n] for n in names))).subquery("gone")
-        for same_key in same_keys(into, gone, names):
-            conn.execute(delete(into).where(same_key))
-        for table in (touched.folded, anew):
-            table.drop(conn)
-
-
-def _distinct(keys: Table) -> FromClause:
-    """Each key once."""
-    return select(*keys.columns).distinct().subquery("wanted")
+        into, names, rows = self.target, self.key_names, self.living(folded).subquery("new rows")
+        counts = (select(func.count()).select_from(each).scalar_subquery() for each in (keys, rows))
+        touched, living = conn.execute(select(*counts)).one()
+        bulk_merge.overwrite(conn, into, names, rows, living, is_plain=bulk_merge.is_supported(conn, into, folded))
+        if living < touched:
+            # EXCEPT takes a null for another, and hashes.
+            gone = select(keys).except_(select(*rows.c[*names])).subquery("gone")
+            for same_key in same_keys(into, gone, names):
+                conn.execute(delete(into).where(same_key))
+        folded.drop(conn)
 
 
 @cache

@@ -23,6 +23,15 @@ def same_keys(one: FromClause, other: FromClause, keys: list[str]) -> list[sa.Co
     return conditions
 
 
+def matches_in(conn: Connection, rows: FromClause, keys: Table) -> list[sa.ColumnElement[bool]]:
+    """Return `same_keys` for a table of keys, without a second index search for the keys that have no null."""
+    names = keys.c.keys()
+    equal, *with_nulls = same_keys(rows, keys, names)
+    if with_nulls and conn.execute(sa.select(sa.exists().where(has_null(keys, names)))).scalar_one():
+        return [equal, and_(has_null(keys, names), *with_nulls)]
+    return [equal]
+
+
 def has_null(of: FromClause, keys: list[str]) -> sa.ColumnElement[bool]:
     """Whether a key has a null."""
     return or_(*(of.c[k].is_(None) for k in keys))

@@ -179,12 +179,12 @@ class Upsert(Keyed, frozen=True):
         txid = self.delta.c._txid if self.order else txid_of_key(self.delta)
         return select(self.delta).where(*are).order_by(*self._last_first(self.delta, txid)).limit(1).lateral()
 
-    def _fold_up_to(self, conn: Connection, folded: Table, wanted: FromClause, head: int) -> None:
+    def _fold_up_to(
+        self, conn: Connection, of: Delta, folded: Table, wanted: Table, same_key: sa.ColumnElement[bool], head: int
+    ) -> None:
         """Fold these keys from the last row of each, which stands for all."""
-        with delta.in_index_order(conn):
-            for same_key in same_keys(self.delta, wanted, self.key_names):
-                last = self._last(same_key, txid_of_key(self.delta) <= head)
-                self._add(conn, folded, select(last).select_from(wanted.join(last, sa.true())))
+        last = self._last(same_key, txid_of_key(self.delta) <= head)
+        self._add_winners(conn, folded, wanted, last)
 
     def living(self, reduced: FromClause) -> sa.Select:
         return super().living(reduced).where(~reduced.c._deleted)

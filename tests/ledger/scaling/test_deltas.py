@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.keyed import KeyedLine
-from ratchet import Accumulate, Upsert
+from benchmarks.keyed import WRITTEN, KeyedLine
+from ratchet import Accumulate, First, Upsert
 
 KEYS, FEW, MANY = 8, 100, 2_000
 READ = 40 * KEYS
@@ -34,7 +34,25 @@ def test_rows_read_do_not_grow_with_deltas(ledger_url, sink, deletes, analyze):
             line.commit(run)
             assert line.rows_read <= READ, run
         line.commit("middle", 1)
-        # Sums are folded from all deltas of their keys, before the commit lock is taken.
+        # The first replay of sums reads all deltas of their keys, before the commit lock is taken.
         assert line.rows_read <= READ + (3 * KEYS * MANY if sink == "sums" else 0)
         assert line.locked > 0 and line.rows_locked <= READ
+        line.check()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("analyze", [False, True], ids=["guessed", "analyzed"])
+@pytest.mark.parametrize("sink", ["sums", "first"])
+def test_later_replays_do_not_reread_the_history(ledger_url, monkeypatch, sink, analyze):
+    if sink == "first":
+        monkeypatch.setitem(WRITTEN, "k", "'k-' || k")
+    declared = SINKS.get(sink) or First("of_keys", key="k string", columns="a bigint")
+    with KeyedLine(ledger_url, "line", declared, KEYS) as line:
+        for run, until in {"first": MANY // 2, "middle": MANY, "last": MANY + FEW}.items():
+            line.commit(run)
+            line.lengthen(until, KEYS, analyze)
+        line.commit("middle", 1)
+        for run in ("last", "first", "middle"):
+            line.commit(run, 2)
+            assert 0 < line.rows_read <= 2 * READ, run
         line.check()

@@ -15,6 +15,7 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.protocol.delivery.rows import all_rows
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.port import Sink
+from ratchet.sinks.subtotals import LEVEL_STEP
 
 
 @dataclass(frozen=True)
@@ -73,10 +74,10 @@ def _undelivered(
     """Given the head at each skipped deletion by identity, return those that no later delivery has superseded."""
     if not deletions:
         return {}
-    query = sql.SQL("select {0}, max(_txid) from {1} where {0} = any({2}::text[]) group by 1")
+    query = sql.SQL("select {0}, max(_txid) from {1} where _txid < {3} and {0} = any({2}::text[]) group by 1")
     identity, driver = row_ids.identity(sink.key_columns), driver_of(conn)
     present, touched = (
-        dict(driver.execute(query.format(identity, sql.Identifier(*relation), list(deletions))).fetchall())
+        dict(driver.execute(query.format(identity, sql.Identifier(*relation), list(deletions), LEVEL_STEP)).fetchall())
         for relation in (sink.table, sink.home)
     )
     # A skip covers all transactions that an attachment delivers together.
