@@ -117,9 +117,6 @@ class Keyed(Sink, frozen=True):
     def _check_delta(self, conn: Connection, of: Delta) -> None:
         """Refused where a delta, which stands in its table, breaks a rule of the sink."""
 
-    def _check_later(self, conn: Connection, of: Delta, wanted: FromClause, head: int) -> None:
-        """Refused where these keys, as a revision leaves them, do not go before those of later transactions."""
-
     def _check_folded(self, conn: Connection, of: Delta, living: int, changed: int) -> None:
         """Refused where so few rows were changed in the state, of so many that live, that a rule was broken."""
 
@@ -310,7 +307,6 @@ class Keyed(Sink, frozen=True):
         """Add to the touched keys what was committed since they were folded; what comes out replaces the state."""
         assert isinstance(left, Touched), "replace has made it"
         wanted = left.keys
-        self._check_later(conn, of, wanted, head)
         folded = left.folded
         if sum(self._add(conn, folded, rows) for rows in self._committed_since(left, head)):
             folded = temporary(conn, self._named("anew"), folded.columns)

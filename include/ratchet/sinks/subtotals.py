@@ -5,17 +5,14 @@ recomputes its keys, from the largest subtotals that exist and the deltas that n
 that it lacked. Loads never read or write them, and deleting any of them changes no result.
 
 A subtotal merges one key's deltas in a block of `FANOUT ** level` committed transactions. It is a row of the delta
-table, so it shares that table's indexes, privileges and schema changes:
-
-- `_txid` is `level * LEVEL_STEP` plus the last txid that it includes. That is above every head, which hides the row.
-- `_writer` identifies the columns that were merged, because a spec can omit a column and declare it again later.
+table, so it shares that table's indexes, privileges and schema changes. Its `_txid` is `level * LEVEL_STEP` plus the
+last txid that it includes. That is above every head, which hides the row.
 
 Functions that write need the rows lock.
 """
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -37,10 +34,6 @@ MIN_ROWS = 4
 MIN_HEAD = 64
 """A shorter history is cheaper to read in full."""
 
-_COLUMNS = sa.text("""
-    select string_agg(concat_ws(' ', attnum, attname, atttypid, atttypmod), ',' order by attnum)
-    from pg_attribute where attrelid = cast(:table as regclass) and attname = any(:names)
-""")
 _OTHER_PLANS = ("seqscan", "bitmapscan")
 Query = Select[*tuple[Any, ...]]
 
@@ -92,7 +85,7 @@ def discard(conn: Connection, deltas: Table, first: int, last: int) -> None:
 
 
 class Subtotals:
-    """The subtotals of a sink's declared columns, up to a head.
+    """A sink's subtotals up to a head.
 
     `aggregate` takes a measure's column and returns its sum, minimum or maximum.
     """
@@ -104,8 +97,6 @@ class Subtotals:
         self._deltas, self._keys = sink.delta, sink.key_names
         self._names = [column.name for column in sink.written]
         self._measures = [name for name in self._names if name not in self._keys]
-        table = conn.dialect.identifier_preparer.format_table(sink.delta)
-        self._writer = zlib.crc32(conn.execute(_COLUMNS, {"table": table, "names": self._names}).scalar_one().encode())
 
     def recompute(self, result: Table, keys: FromClause, same_key: ColumnElement[bool], revised: int) -> None:
         """Insert the totals of the keys into `result`, and store the missing subtotals."""
@@ -133,8 +124,6 @@ class Subtotals:
             tags = (deltas.c._txid - offset).label("_txid"), _number(level.number).label("_level")
             search = select(*deltas.c[*self._measures], *tags).correlate(keys, ranges)
             search = search.where(same_key, indexed >= func.lower(txids) + offset, indexed < func.upper(txids) + offset)
-            if level.number:
-                search = search.where(deltas.c._writer == self._writer)
             # OFFSET keeps PostgreSQL from making this a join, which could read all of the key's rows.
             rows = search.offset(sa.literal_column("0")).lateral()
             part = select(rows).select_from(ranges.join(rows, sa.true())).cte(f"_level_{level.number}")
@@ -148,7 +137,7 @@ class Subtotals:
         keys, txid, own = rows.c[*self._keys], rows.c._txid, level.start(revised)
         measures = map(self._aggregate, rows.c[*self._measures])
         return (
-            select(*keys, *measures, func.max(txid) + _number(level.offset), _number(self._writer))
+            select(*keys, *measures, func.max(txid) + _number(level.offset), _number(0))
             .where(rows.c._level < level.number, txid < level.start(self._head + 1))
             .where(~txid.between(own, own + level.size - 1))
             .group_by(*keys, txid // _number(level.size))
@@ -173,7 +162,6 @@ class Subtotals:
             blocks = (
                 select(start)
                 .where(stored.c._txid.between(level.offset + first, level.offset + LEVEL_STEP - 1))
-                .where(stored.c._writer == self._writer)
                 .group_by(start, *stored.c[*self._keys])
                 .having(func.bool_or(differs.scalar_subquery()) | (func.count() > 1))
             )

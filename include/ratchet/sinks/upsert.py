@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Literal, NoReturn
 
 import sqlalchemy as sa
@@ -15,9 +15,9 @@ from ratchet.errors import Refused, StageMismatch
 from ratchet.ledger.work import OffsetRange
 from ratchet.sinks import delta
 from ratchet.sinks.bulk_merge import Update
-from ratchet.sinks.keyed import Keyed
-from ratchet.sinks.keys import distinct_on, same_keys, txid_of_key
-from ratchet.sinks.port import Delta, Rows
+from ratchet.sinks.keyed import Keyed, make_room
+from ratchet.sinks.keys import distinct_on, same_keys, temporary, txid_of_key
+from ratchet.sinks.port import Applied, Delta, Rows, Taken, Touched
 from ratchet.sinks.types import DELETED, POSITION, TXID
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.declaration import optional_sink_columns, sink_columns
@@ -35,6 +35,14 @@ class _KeyColumns(tuple[Column, ...]):
 
     def __call__(self) -> tuple[str, ...]:
         return self.field_names
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Moved(Touched):
+    """The result of `replace` without an order column."""
+
+    positions: Table
+    """The key and partition of each row that the revision adds (`_is_new`) or removes, regardless of its values."""
 
 
 class Upsert(Keyed, frozen=True):
@@ -241,6 +249,35 @@ class Upsert(Keyed, frozen=True):
                 living = living.where(gone.c._txid.is_(None))
         return living.select_from(joined)
 
+    def replace(self, conn: Connection, of: Delta, head: int) -> Touched:
+        if self.order is not None:
+            return super().replace(conn, of, head)
+        # Only these rows can bring a key into two partitions. The others were checked when they were committed.
+        moved = self._changed_positions(conn, of)
+        left = super().replace(conn, of, head)
+        self._check_earlier(conn, of, select(moved).where(moved.c._is_new).subquery("added"))
+        return _Moved(**vars(left), positions=moved)
+
+    def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
+        if isinstance(left, _Moved):
+            self._check_later(conn, of, left.positions, head)
+            left.positions.drop(conn)
+        return super().refold(conn, of, left, head)
+
+    def _changed_positions(self, conn: Connection, of: Delta) -> Table:
+        make_room(conn)
+        names = [*self.key_names, *(column.name for column in (*POSITION, DELETED))]
+        versions = [delta.select_rows(of.rows, self, *names).add_columns(sa.true().label("_is_new"))]
+        if of.release is None:
+            versions.append(select(*self.delta.c[*names], sa.false()).where(self.delta.c._txid == of.txid))
+        rows = sa.union_all(*versions).subquery("versions")
+        is_new = func.bool_or(rows.c._is_new, type_=sa.Boolean)
+        changed = select(*rows.c[*self.key_names], rows.c._partition, is_new.label("_is_new"))
+        changed = changed.group_by(*rows.c[*names]).having(is_new == func.bool_and(rows.c._is_new))
+        moved = temporary(conn, self._named("moved"), changed.selected_columns)
+        conn.execute(sa.insert(moved).from_select(moved.c.keys(), changed.order_by(*rows.c[*self.key_names])))
+        return moved
+
     def _check_delta(self, conn: Connection, of: Delta) -> None:
         """Without an order column only Kafka's order within a partition says which row is the last."""
         if self.order is not None:
@@ -251,9 +288,7 @@ class Upsert(Keyed, frozen=True):
         clash = conn.execute(two.limit(1)).one_or_none()
         if clash is not None:
             self._refuse(conn, of, tuple(clash))
-        if of.replaces:
-            self._check_earlier(conn, of)
-        else:
+        if not of.replaces:
             self._check_deletions(conn, of)
 
     def _mine(self, of: Delta) -> CTE:
@@ -262,7 +297,7 @@ class Upsert(Keyed, frozen=True):
 
     def _check_folded(self, conn: Connection, of: Delta, living: int, changed: int) -> None:
         if self.order is None and living != changed:
-            self._check_earlier(conn, of)
+            self._check_earlier(conn, of, self._mine(of))
             raise StageMismatch(
                 f"{of.pipeline}: transaction {of.txid}, {self.name}: {changed:,} of {living:,} rows were merged, so "
                 f"the table does not match its deltas. Run `ratchet verify {of.pipeline}` for details."
@@ -278,9 +313,9 @@ class Upsert(Keyed, frozen=True):
             if clash is not None:
                 self._refuse(conn, of, tuple(clash))
 
-    def _check_earlier(self, conn: Connection, of: Delta) -> None:
+    def _check_earlier(self, conn: Connection, of: Delta, mine: FromClause) -> None:
         """A key whose last row of an earlier transaction came from another partition, and was no deletion."""
-        mine, keys = self._mine(of), self.key_names
+        keys = self.key_names
         for same_key in same_keys(self.delta, mine, keys):
             last = self._last(same_key, txid_of_key(self.delta).between(of.since, of.txid - 1))
             is_other = and_(~last.c._deleted, last.c._partition != mine.c._partition)
@@ -295,8 +330,6 @@ class Upsert(Keyed, frozen=True):
 
         The last row may be of before: what the revision has no more may be the deletion that kept them apart.
         """
-        if self.order is not None:
-            return
         deltas, txid = self.delta, txid_of_key(self.delta)
         last = head if of.until is None else min(head, of.until - 1)
         for same_key in same_keys(deltas, wanted, self.key_names):

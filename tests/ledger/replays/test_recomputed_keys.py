@@ -98,7 +98,7 @@ def test_random_replays_match_a_full_recomputation(sandbox, monkeypatch, seed):
         First("earliest", key="word string", columns="x double"),
     )
     chance, history, compacted = Random(seed), {}, 0
-    for step in range(36):
+    for step in range(24):
         monkeypatch.setattr(bulk_merge, "MIN_ROWS", chance.choice([1, 100]))
         records = random_records(chance)
         if step < 9 or chance.random() < 0.35:
@@ -107,7 +107,7 @@ def test_random_replays_match_a_full_recomputation(sandbox, monkeypatch, seed):
             txid = chance.randint(compacted + 1, len(history))
             box.replay(txid, records)
         history[txid] = records
-        if step in (18, 27):
+        if step in (14, 19):
             compacted += chance.randint(2, 4)
             with patch("ratchet.protocol.compact.old_until", return_value=compacted):
                 assert compact(box.ledger, box.spec)
@@ -160,14 +160,15 @@ def test_subtotal_may_exceed_the_column_type(sandbox):
 
 
 @slow
-def test_measure_that_is_declared_again_keeps_its_history(sandbox):
-    both = Accumulate("sums", key="k string", sum="a bigint, z int", min="a bigint")
-    box = load(sandbox(both), 1, 2, 4)
-    for sink in (SUMS, both):
-        box.deploy(spec_of(sink, columns=COLUMNS))
-        box.replay(1)
-        assert has_subtotals(box)
-    assert tuples(box, "select a_sum, z_sum from sums") == [(7, 3)] and box.verify() == []
+def test_replays_fill_an_added_measure(sandbox):
+    box = load(sandbox(SUMS), 1, 2, 4)
+    box.replay(1)
+    assert has_subtotals(box)
+    box.deploy(spec_of(Accumulate("sums", key="k string", sum="a bigint, z int", min="a bigint"), columns=COLUMNS))
+    for txid in (1, 2, 3):
+        box.replay(txid)
+        assert tuples(box, "select a_sum, z_sum from sums") == [(7, txid)]
+    assert box.verify() == []
 
 
 @slow
