@@ -53,7 +53,9 @@ def manifests(conn: Connection, pipeline: str, first: int = 1, last: int | None 
     while True:
         rows = conn.execute(query.where(m.txid >= first)).all()
         for row in rows:
-            yield Manifest(pipeline, row.txid, Contents.from_json(row._asdict()), row.kept_at)
+            yield Manifest(
+                pipeline, row.txid, Contents(tuple(row.writers), row.records, row.bytes, row.checksum), row.kept_at
+            )
         if len(rows) < _PAGE:
             return
         first = rows[-1].txid + 1
@@ -101,7 +103,7 @@ def delete(conn: Connection, pipeline: str, txid: int) -> Contents | None:
         return None
     discard(conn, pipeline, txid, row.writers)
     kept_schemas.delete(conn, pipeline, txid)
-    return Contents.from_json(row._asdict())
+    return Contents(tuple(row.writers), row.records, row.bytes, row.checksum)
 
 
 def store(conn: Connection, pipeline: str, txid: int, chunks: Iterable[Chunk]) -> None:
