@@ -16,7 +16,9 @@ from sqlalchemy.dialects import postgresql
 
 from ratchet.destinations import offset_groups, row_ids
 from ratchet.errors import LedgerUnreachable, StageMismatch
+from ratchet.ledger.schema import DELTA_SCHEMA
 from ratchet.ledger.work import Relation, counted, name_of
+from ratchet.sinks.hidden import visible_sql
 from ratchet.sinks.types import SENT, sql_type
 from ratchet.spec.columns import Column
 from ratchet.values.txids import Txids
@@ -222,7 +224,8 @@ class Content:
     def _rows(self) -> sql.Composed:
         """The FROM item and WHERE clause that select the rows."""
         # A state table has no rows above the head. An existing table may have users' rows with txid 0.
-        return sql.SQL("{} where _txid between 1 and {}").format(sql.Identifier(*self.relation), self.until)
+        rows = sql.SQL("{} where _txid between 1 and {}").format(sql.Identifier(*self.relation), self.until)
+        return rows + sql.SQL(" and ") + visible_sql(self.relation) if self.relation[0] == DELTA_SCHEMA else rows
 
     def _check(self, row_count: int) -> None:
         """Raise if the row count is not the expected one."""

@@ -12,7 +12,7 @@ from secrets import randbits
 from sqlalchemy import Connection, delete, insert, select, update
 
 from ratchet.ledger.rows import Transaction, WriterRow
-from ratchet.ledger.schema import writers
+from ratchet.ledger.schema import DELTA_SCHEMA, writers
 from ratchet.ledger.work import Relation, SliceToken, Tag
 
 Spans = Mapping[int, tuple[int, int]]
@@ -81,10 +81,12 @@ def held(conn: Connection, numbers: Sequence[int]) -> frozenset[int]:
 def forget_all(conn: Connection, row: Transaction) -> dict[int, Relation]:
     """Take the writers of a transaction's revision out of the ledger, since its rows are committed.
 
-    Returns the table of each.
+    Returns the table of each. Those that still have hidden rows stay until these are removed.
     """
     c = writers.c
     statement = delete(writers).where(c.pipeline == row.pipeline, c.txid == row.txid, c.revision == row.revision)
+    if row.revision:
+        statement = statement.where(c.schema != DELTA_SCHEMA)
     return {w.writer: (w.schema, w.relation) for w in conn.execute(statement.returning(c.writer, c.schema, c.relation))}
 
 

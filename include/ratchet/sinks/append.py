@@ -9,12 +9,12 @@ from typing import Annotated, ClassVar, Literal
 
 import sqlalchemy as sa
 from pydantic import Field, field_validator, model_validator
-from sqlalchemy import Connection, MetaData, Table, delete
+from sqlalchemy import ColumnElement, Connection, FromClause, MetaData, Table, delete
 
-from ratchet.sinks import delta
+from ratchet.sinks import delta, hidden
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.direct import Direct
-from ratchet.sinks.port import Sink
+from ratchet.sinks.port import Applied, Delta, Sink, Taken, Touched
 from ratchet.sinks.storage import with_storage_parameters
 from ratchet.sinks.types import POSITION
 from ratchet.sinks.user_table import Copied, target_table
@@ -152,8 +152,27 @@ class Append(Kept, frozen=True):
 
     def expire(self, conn: Connection, after: int, until: int) -> int:
         of = self.rows_table
+        visible = delete(of).where(hidden.is_visible(self.home, of.c._writer))
         with delta.by_index(conn):
-            return conn.execute(delete(of).where(of.c._txid > after, of.c._txid <= until)).rowcount
+            return conn.execute(visible.where(of.c._txid > after, of.c._txid <= until)).rowcount
+
+    @property
+    def hides_replays(self) -> bool:
+        return True
+
+    def mine(self, rows: FromClause, pipeline: str) -> list[ColumnElement[bool]]:
+        return [hidden.is_visible(self.home, rows.c._writer)]
+
+    def replace(self, conn: Connection, of: Delta, head: int) -> Taken | None:
+        if of.rows.relation != self.home:
+            return super().replace(conn, of, head)
+        with hidden.checking(conn, self, of):
+            return self._give_way(conn, of)
+
+    def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
+        if of.rows.relation == self.home:
+            hidden.reveal(conn, self, of)
+        return self.noted(of)
 
     @property
     def described(self) -> str:

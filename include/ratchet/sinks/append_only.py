@@ -18,7 +18,7 @@ from ratchet.sinks import catalog, delta, erasures, released, retention
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.port import Applied, Check, Delta, Rows, Sink, Stretch, Taken, Touched, Voted
-from ratchet.sinks.types import SOURCE, WRITER, as_hashed, sql_type
+from ratchet.sinks.types import as_hashed, sql_type
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Decimal, Integer, Type
 
@@ -47,7 +47,7 @@ class Kept(Sink, frozen=True):
         """The table that stores the committed rows."""
 
     def mine(self, rows: FromClause, pipeline: str) -> list[ColumnElement[bool]]:
-        """Return the conditions that select one pipeline's rows from a shared table."""
+        """Return the conditions that select one pipeline's rows from a shared table, without hidden rows."""
         return []
 
     def combine(self, rows: pa.Table) -> pa.Table:
@@ -63,6 +63,8 @@ class Kept(Sink, frozen=True):
     def replace(self, conn: Connection, of: Delta, head: int) -> Taken | None:
         into, columns = self.rows_table, [c.name for c in self.stored]
         taken = self._give_way(conn, of)
+        if not (of.rows.writers or of.rows.count):
+            return taken
         copying = insert(into).from_select(columns, delta.select_rows(of.rows, self, *columns))
         delta.check_count(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
         return taken
@@ -183,9 +185,8 @@ class Kept(Sink, frozen=True):
         known = schemas.columns
         indexes = {column: index for index, column in enumerate(known)}
         schema_indexes = [[indexes[c.name, c.type] for c in columns] for columns in schemas.known]
-        extra = [c for c in self.added if c.name not in (WRITER.name, SOURCE.name)]
         table = self.rows_table
-        names = dict.fromkeys([*(name for name, _ in known), *(c.name for c in extra)])
+        names = dict.fromkeys([*(name for name, _ in known), *(c.name for c in self.added)])
         rows = sa.table(table.name, *map(sa.column, names), schema=table.schema)
         joined, release_schema = schemas.join_releases(rows)
         has_column = {Column(*each): schemas.has_column(each, rows, release_schema) for each in known}

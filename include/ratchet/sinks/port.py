@@ -241,6 +241,11 @@ class Sink(DeclaredSink, ABC, frozen=True):
         return DELTA_SCHEMA, ".".join(self.table)
 
     @property
+    def hides_replays(self) -> bool:
+        """Whether a replay can write its rows to the delta table before it commits; see `hidden`."""
+        return False
+
+    @property
     def stages(self) -> bool:
         """Whether rows of all transactions, and not only of revisions, are staged and copied by their commit."""
         return False

@@ -6,21 +6,27 @@ A revision's txid is below the head, so its rows would be seen before its commit
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 
 import sqlalchemy as sa
-from sqlalchemy import Connection, delete, insert, select
-from sqlalchemy.schema import DropTable
+from sqlalchemy import Connection, bindparam, delete, insert, select
+from sqlalchemy.dialects import postgresql
+from sqlalchemy.schema import CreateColumn, DropTable
 
 from ratchet.ledger.replication import set_full_identity
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import STAGE_SCHEMA, stages
 from ratchet.ledger.work import Relation
-from ratchet.sinks import delta
+from ratchet.sinks import delta, hidden
 from ratchet.sinks.port import Sink
+
+_MADE = select(stages.c.sink, stages.c.relation).filter_by(
+    **{name: bindparam(name) for name in ("pipeline", "txid", "epoch")}
+)
 
 
 def is_staged(sink: Sink, row: Transaction) -> bool:
-    """Whether the rows of a transaction, or of its revision, go to a stage."""
+    """Whether the rows of a transaction, or of its revision, go to a stage, unless they are `hidden`."""
     return not sink.is_direct and (row.revision > 0 or sink.stages)
 
 
@@ -32,13 +38,20 @@ def create(conn: Connection, sinks: Sequence[Sink], row: Transaction) -> None:
     if _made(conn, row):
         return
     for number, sink in enumerate(sinks):
-        if not is_staged(sink, row):
+        if not is_staged(sink, row) or hidden.is_chosen(conn, sink, row):
             continue
         relation = f"{row.pipeline}_{row.txid}_{row.epoch}_{number}"
-        delta.table((STAGE_SCHEMA, relation), sink).create(conn)
+        name = conn.dialect.identifier_preparer.quote(relation)
+        conn.exec_driver_sql(f"CREATE TABLE {STAGE_SCHEMA}.{name} ({_columns(sink)})")
         set_full_identity(conn, (STAGE_SCHEMA, relation))
         values = {"pipeline": row.pipeline, "txid": row.txid, "epoch": row.epoch}
-        conn.execute(insert(stages).values(**values, sink=sink.name, relation=relation))
+        conn.execute(insert(stages), {**values, "sink": sink.name, "relation": relation})
+
+
+@lru_cache(maxsize=256)
+def _columns(sink: Sink) -> str:
+    dialect = postgresql.dialect()
+    return ", ".join(str(CreateColumn(each).compile(dialect=dialect)) for each in delta.table(sink.home, sink).columns)
 
 
 def relations(conn: Connection, sinks: Sequence[Sink], row: Transaction) -> dict[str, Relation]:
@@ -46,6 +59,9 @@ def relations(conn: Connection, sinks: Sequence[Sink], row: Transaction) -> dict
     staged = {sink.name for sink in sinks if is_staged(sink, row)}
     homes = {sink.name: sink.home for sink in sinks if sink.name not in staged}
     made = _made(conn, row) if staged else {}
+    if made:
+        # Dead letters are always staged, so the epoch has made its choice.
+        homes |= {sink.name: sink.home for sink in sinks if hidden.is_possible(sink, row)}
     return homes | {name: (STAGE_SCHEMA, relation) for name, relation in made.items()}
 
 
@@ -58,9 +74,5 @@ def drop(conn: Connection, relation: str) -> None:
 
 def _made(conn: Connection, row: Transaction) -> dict[str, str]:
     """{sink: the exact name of its stage}, of those that there are."""
-    found = conn.execute(
-        select(stages.c.sink, stages.c.relation).where(
-            stages.c.pipeline == row.pipeline, stages.c.txid == row.txid, stages.c.epoch == row.epoch
-        )
-    )
+    found = conn.execute(_MADE, {"pipeline": row.pipeline, "txid": row.txid, "epoch": row.epoch})
     return {made.sink: made.relation for made in found}

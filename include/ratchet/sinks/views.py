@@ -12,7 +12,7 @@ from sqlalchemy import Connection
 from ratchet.errors import NotMigrated
 from ratchet.ledger.schema import heads, topics
 from ratchet.ledger.topics import PER_TOPIC
-from ratchet.sinks import catalog
+from ratchet.sinks import catalog, hidden
 from ratchet.sinks.port import Sink
 
 _ATTACHED = """
@@ -65,13 +65,14 @@ def create(conn: Connection, pipeline: str, sink: Sink, existing: list[str]) -> 
         # The join key is unique, so the planner removes the join unless the query uses _topic.
         "left join {topics} t on t.pipeline = {pipeline} and t.source = d._source and t.number = d._partition / {per} "
         # PostgreSQL estimates that a comparison with an unknown value selects a third of the rows, and would read the
-        # whole table through the BRIN index. Adding 0 rules out the index and gives a sequential scan.
-        "where d._txid + 0 <= (select txid from {heads} where pipeline = {pipeline})"
+        # whole table through the BRIN index. The CASE rules out the index and gives a sequential scan.
+        "where case when {visible} then d._txid end <= (select txid from {heads} where pipeline = {pipeline})"
     ).format(
         view=sql.Identifier(*sink.table),
         columns=sql.SQL(", ").join(columns),
         rows=sql.Identifier(*sink.home),
         topics=sql.Identifier(str(topics.schema), topics.name),
+        visible=hidden.visible_sql(sink.home),
         per=sql.Literal(PER_TOPIC),
         heads=sql.Identifier(str(heads.schema), heads.name),
         pipeline=sql.Literal(pipeline),

@@ -38,8 +38,8 @@ PLANTS = [
     plant(
         "rows above the head are seen",
         "sinks/views.py",
-        '"where d._txid + 0 <= (select txid from {heads} where pipeline = {pipeline})"',
-        '"where d._txid + 0 <= (select txid + 1 from {heads} where pipeline = {pipeline})"',
+        'd._txid end <= (select txid from {heads} where pipeline = {pipeline})"',
+        'd._txid end <= (select txid + 1 from {heads} where pipeline = {pipeline})"',
     ),
     plant(
         "dead letters above the head are seen",

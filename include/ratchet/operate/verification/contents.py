@@ -28,6 +28,7 @@ from ratchet.operate.verification.reading import scan, source_lookup
 from ratchet.protocol.applied import voted
 from ratchet.sinks import retention
 from ratchet.sinks.checksum import MODULUS
+from ratchet.sinks.hidden import visible_sql
 from ratchet.sinks.stored_sums import Exclusion, RowLayout, Sums, row_hashes, sums_by_txid
 from ratchet.sinks.types import POSITION, SOURCE, TXID
 from ratchet.spec.columns import Column
@@ -129,6 +130,7 @@ class Contents:
             condition = sql.SQL("{} = any({}::text[])").format(row_ids.identity(key), [each for _, each in skips])
         else:
             condition = row_ids.any_version([f"{txid}-{identity}-" for txid, identity in skips], ())
+            condition = sql.SQL("({}) and {}").format(condition, visible_sql(sink.home))
         columns = key or (TXID, *POSITION)
         with closing(read_rows(self._pinned.conn, sql.Identifier(*sink.home), columns, condition)) as batches:
             return Exclusion(columns, {each for batch in batches for each in row_hashes(columns, batch).tolist()})

@@ -19,6 +19,7 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.delivery import undelivered_totals
 from ratchet.operate.verification.reading import UNREADABLE, changed_after
+from ratchet.sinks.hidden import visible_sql
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.port import Sink
 from ratchet.sinks.totals.sink import Totals
@@ -97,7 +98,7 @@ def _sink_rows(
     conn: Connection, sink: Sink, line: Line, destination: DestinationRow, undelivered: dict[int, int]
 ) -> sql.Composable | None:
     if not isinstance(sink, Keyed):
-        return sql.Identifier(*sink.home)
+        return sql.SQL("(select * from {} where {}) visible").format(sql.Identifier(*sink.home), visible_sql(sink.home))
     if isinstance(sink, Totals) and undelivered_totals.awaits_commit(conn, destination):
         raise NotComparable("a migration has recomputed the totals, which the next commit delivers")
     if not undelivered:
