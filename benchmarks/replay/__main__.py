@@ -8,47 +8,76 @@ import signal
 from pathlib import Path
 
 from benchmarks.backlog import PARTITIONS
-from benchmarks.replay import baseline
-from benchmarks.replay.measurements import HOME, measure_large, measure_small
+from benchmarks.replay import baseline, measurements
+from benchmarks.replay.deployment import HOME, Deployment
 
-MAX_SLOWDOWN, MIN_SPEEDUP = 2, 3
+TARGETS = {
+    "large": ("replay", "load", "at most 1.7"),
+    "kept": ("replay", "load", "at most 1.7"),
+    "upsert": ("replay CPU", "load CPU", "at most 1.8"),
+    "small": ("baseline", "replay", "at least 2"),
+    "history": ("long", "short", "at most 12"),
+}
+"""The two figures that each work compares, and the target for their ratio."""
 
 
 def main() -> None:
     options = _parse_arguments()
     # Without this, SIGTERM would skip the stack's shutdown and leave Airflow's workers running.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    if options.part == "large":
-        seconds = measure_large(options.records)
-        for name in ("backfill", "replay"):
-            ratio = seconds[name] / seconds["load"]
-            print(f"The {name} takes {ratio:.2f} times as long as the load (target: at most {MAX_SLOWDOWN}).")
-    else:
-        checkout = baseline.export(options.baseline, HOME / "baseline") if options.baseline else None
-        seconds = {"replay": measure_small(options.transactions)}
-        if checkout:
-            print(f"With the code of {options.baseline}:", flush=True)
-            seconds["baseline"] = baseline.measure_small(checkout, options.transactions)
-            ratio = seconds["baseline"] / seconds["replay"]
-            print(f"The replay is {ratio:.2f} times as fast as at {options.baseline} (target: at least {MIN_SPEEDUP}).")
-    output = Path(options.output or HOME / f"{options.part}.json")
-    output.write_text(json.dumps({**vars(options), "seconds": seconds}, indent=2))
+    checkout = baseline.export(options.baseline, HOME / "baseline") if options.baseline else None
+    deployment, results = Deployment(), dict[str, dict[str, float]]()
+
+    def record(work: str, seconds: dict[str, float]) -> None:
+        results[work] = seconds
+        output = Path(options.output or HOME / f"{'-'.join(options.works)}.json")
+        output.write_text(json.dumps({**vars(options), "seconds": results}, indent=2))
+        first, second, target = TARGETS[work]
+        if first in seconds:
+            figures = f"{first} {seconds[first]:.1f} s / {second} {seconds[second]:.1f} s"
+            print(f"RESULT {work}: {figures} = {seconds[first] / seconds[second]:.2f} (target: {target})", flush=True)
+
+    # `small` warms the servers with its own load. It goes first, so that they are no warmer than the baseline's.
+    works = sorted(dict.fromkeys(options.works), key=lambda work: work != "small")
+    measures = {work: _prepare(deployment, work, options) for work in works}
+    warm_up = None if works == ["small"] else measurements.warmup(deployment, options.records)
+    with deployment.running():
+        for work, measure in measures.items():
+            if warm_up and work != "small":
+                warm_up()
+                warm_up = None
+            record(work, measure())
+    if checkout:
+        print(f"With the code of {options.baseline}:", flush=True)
+        sizes = f"--transactions={options.transactions}", f"--runs={options.runs}"
+        earlier = baseline.run(checkout, "replay", "small", *sizes)["seconds"]["small"]
+        record("small", results["small"] | {"baseline": earlier["replay"]})
+
+
+def _prepare(deployment: Deployment, work: str, options: argparse.Namespace) -> measurements.Measure:
+    if work == "small":
+        return measurements.small(deployment, options.transactions, options.runs)
+    if work == "history":
+        return measurements.history(deployment, options.transactions)
+    records = options.keys if work == "upsert" else options.records
+    return measurements.against_load(deployment, work, records, options.runs)
 
 
 def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.replay", description=__doc__)
+    parser.add_argument("works", nargs="+", choices=list(TARGETS), help="see docs/performance.md")
+    parser.add_argument("--records", type=int, default=8_000_000, help="the size of large and kept")
+    parser.add_argument("--keys", type=int, default=2_000_000, help="the size of upsert")
+    parser.add_argument("--transactions", type=int, default=200, help="the size of small, and of the short history")
+    parser.add_argument("--runs", type=int, default=3, help="the runs behind each median; history runs once")
+    parser.add_argument("--baseline", help="a git revision to compare small with")
     parser.add_argument("--output", help="another file for the results")
-    parts = parser.add_subparsers(dest="part", required=True)
-    large = parts.add_parser("large", help="compare a Backfill and `ratchet replay` with the first load")
-    large.add_argument("--records", type=int, default=8_000_000)
-    small = parts.add_parser("small", help="replay many small transactions")
-    small.add_argument("--transactions", type=int, default=200)
-    small.add_argument("--baseline", help="a git revision to compare with")
     options = parser.parse_args()
-    if options.part == "large" and options.records < PARTITIONS:
-        parser.error(f"--records must be at least {PARTITIONS}.")
-    if options.part == "small" and options.transactions < 1:
-        parser.error("--transactions must be at least 1.")
+    for name, minimum in {"records": PARTITIONS, "keys": PARTITIONS, "transactions": 1, "runs": 1}.items():
+        if getattr(options, name) < minimum:
+            parser.error(f"--{name} must be at least {minimum}.")
+    if options.baseline and "small" not in options.works:
+        parser.error("--baseline applies only to small.")
     return options
 
 

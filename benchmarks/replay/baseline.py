@@ -27,10 +27,6 @@ def export(revision: str, folder: Path, *benchmarks: str) -> Path:
     return folder
 
 
-def measure_small(checkout: Path, transactions: int) -> float:
-    return run(checkout, "replay", "small", f"--transactions={transactions}")["seconds"]["replay"]
-
-
 def run(checkout: Path, benchmark: str, *arguments: str) -> dict[str, Any]:
     """Run a benchmark in an exported checkout, and return its results."""
     output = checkout / "result.json"

@@ -1,0 +1,236 @@
+"""Deploys pipelines to the embedded Airflow, times their loads and replays, and checks the results."""
+
+from __future__ import annotations
+
+import compileall
+import os
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, LiteralString, NamedTuple
+
+import httpx
+import numpy as np
+import psycopg
+from psycopg import sql
+
+from benchmarks.backlog import COLUMNS, Backlog, account
+from benchmarks.drain import Drain
+from benchmarks.end_to_end import airflow_runs
+from benchmarks.end_to_end.checks import WrongOutput, check_table
+from benchmarks.end_to_end.cpu import MACHINE, CpuMeter
+from benchmarks.latency import Runs
+from benchmarks.replay.history import commit_totals
+from benchmarks.replay.specs import JOBS, TRANSFORM, versioned_spec
+from benchmarks.table import checkpoint
+from ratchet import Accumulate, Pipeline
+from ratchet.dev.stack import CHECKOUT, Stack
+from ratchet.dev.stack.addresses import Addresses
+from ratchet.operate.migrate import migrate
+from ratchet.sinks.lookup import sinks_of
+
+HOME = CHECKOUT / ".state" / "bench-replay"
+_PROJECT = HOME / "project"
+_POLL_SECONDS, _TIMEOUT_SECONDS = 0.25, 3_600
+_KEPT = "select txid from ratchet.kept_manifests where pipeline = %s"
+_REPLAYED = "select count(*) from ratchet.transactions where pipeline = %s and revision = %s and state = 'COMMITTED'"
+
+
+class Timing(NamedTuple):
+    seconds: float
+    cpu: float
+    """The whole machine's CPU seconds."""
+
+
+class Deployment:
+    """One set of empty servers for all the pipelines that are added before it runs."""
+
+    stack: Stack
+
+    def __init__(self) -> None:
+        source = CHECKOUT / "include"
+        # A baseline is not installed, so it has no bytecode and is not on the path.
+        compileall.compile_dir(source, quiet=1)
+        self.env = airflow_runs.write_project(_PROJECT, [], 0)
+        self.env["PYTHONPATH"] = os.pathsep.join(map(str, (_PROJECT, source, CHECKOUT)))
+        # A Backfill needs a schedule, whose own runs would disturb the measurement.
+        self.env["AIRFLOW__SCHEDULER__USE_JOB_SCHEDULE"] = "False"
+        (_PROJECT / JOBS).mkdir()
+        (_PROJECT / JOBS / "__init__.py").touch()
+        self._pipelines: list[DeployedPipeline] = []
+
+    def add(self, name: str, sink: str, backlog: Backlog, *, keeps_records: bool = False) -> DeployedPipeline:
+        arguments = name, sink, backlog.topic, COLUMNS, keeps_records
+        pipeline = DeployedPipeline(self, arguments, versioned_spec(*arguments, 0), backlog)
+        pipeline.deploy(0)
+        self._pipelines.append(pipeline)
+        return pipeline
+
+    @contextmanager
+    def running(self) -> Generator[None]:
+        shutil.rmtree(HOME / "stack", ignore_errors=True)
+        with Stack(HOME / "stack", env=self.env, lasting=True, meanwhile=self._fill) as stack:
+            self.stack = stack
+            self.env |= Addresses(stack.ledger_url, stack.kafka, stack.spark, stack.airflow_url).variables
+            for pipeline in self._pipelines:
+                Runs(pipeline.spec.name, stack).appear()
+            yield
+
+    def _fill(self, stack: Stack) -> None:
+        migrate(stack.ledger_url, [pipeline.spec for pipeline in self._pipelines])
+        for pipeline in self._pipelines:
+            pipeline.backlog = replace(pipeline.backlog, kafka=stack.kafka)
+            pipeline.backlog.fill()
+
+
+@dataclass
+class DeployedPipeline:
+    """A pipeline that gets a new version of its code before each replay. `spec` is version 0."""
+
+    deployment: Deployment
+    arguments: tuple[str, str, str, str, bool]
+    spec: Pipeline
+    backlog: Backlog
+    version: int = 0
+
+    @property
+    def stack(self) -> Stack:
+        return self.deployment.stack
+
+    def deploy(self, version: int) -> None:
+        self.version, name = version, self.spec.name
+        (_PROJECT / JOBS / f"{name}.py").write_text(TRANSFORM.format(name=name, version=version))
+        call = f"versioned_spec{(*self.arguments, version)!r}"
+        module = _PROJECT / self.deployment.env["RATCHET_PIPELINES"] / f"{name}.py"
+        module.write_text(f"from {versioned_spec.__module__} import versioned_spec\n\nPIPELINE = {call}\n")
+
+    def load(self) -> Timing:
+        checkpoint(self.stack.ledger_url)
+        seconds, cpu, counts = airflow_runs.drain(self.stack, self.spec, self.backlog.records)
+        if self.arguments[-1] and set(self.commits()) != {txid for (txid,) in self._query(_KEPT)}:
+            raise WrongOutput(f"{self.spec.name} has not kept all its records, so its replay would read Kafka.")
+        return self._report("load", seconds, cpu, counts["DAG runs"])
+
+    def load_without_airflow(self) -> None:
+        """Commit the backlog in transactions of `backlog.cap` records."""
+        stack, cap = self.stack, self.backlog.cap
+        if self._has_totals:
+            commit_totals(stack.ledger_url, self.spec, self.backlog)
+        else:
+            Drain(stack.ledger_url, stack.kafka, stack.spark, self.spec.model_copy(update={"max_records": cap})).run()
+        if (loaded := len(self.commits())) != self.backlog.records // cap:
+            raise WrongOutput(f"The setup loaded {loaded} transactions, not {self.backlog.records // cap}.")
+        self._check()
+
+    def discard_rows(self) -> None:
+        """Empty the sink, so that later measurements do not pay for its vacuum."""
+        with psycopg.connect(self.stack.ledger_url) as conn:
+            for table in sinks_of(self.spec)[0].tables:
+                conn.execute(sql.SQL("truncate {}").format(sql.Identifier(str(table.schema), table.name)))
+
+    def backfill(self) -> Timing:
+        [(first, last)] = self._query(
+            "select date_trunc('day', min(earliest), 'UTC'), max(latest) from ratchet.time_ranges where pipeline = %s"
+        )
+        dates = {"from_date": first.isoformat(), "to_date": last.isoformat()}
+        body = {"dag_id": self.spec.name, "reprocess_behavior": "completed", **dates}
+        url = f"{self.stack.airflow_url}/api/v2/backfills"
+        return self._time("backfill", lambda: httpx.post(url, json=body, timeout=60).raise_for_status())
+
+    def replay(self) -> Timing:
+        arguments = ["replay", self.spec.name, "--from=1", f"--to={max(self.commits())}", "--reason=benchmark"]
+
+        def request() -> None:
+            command = [Path(sys.executable).with_name("ratchet"), *arguments]
+            subprocess.run(command, env={**os.environ, **self.deployment.env}, check=True, stdout=subprocess.DEVNULL)
+            # Maintenance would start the first run at some point in the next minute.
+            Runs(self.spec.name, self.stack).trigger()
+
+        return self._time("replay", request)
+
+    def commits(self) -> dict[int, int]:
+        """Return the number of committed results by txid."""
+        query = "select txid, count(*) from ratchet.transactions where pipeline = %s and state = 'COMMITTED' group by 1"
+        return dict(self._query(query))
+
+    def _time(self, name: str, request: Callable[[], object]) -> Timing:
+        self.deploy(self.version + 1)
+        expected = {txid: count + 1 for txid, count in self.commits().items()}
+        # Otherwise autovacuum cleans up after the previous measurement during this one.
+        with psycopg.connect(self.stack.ledger_url, autocommit=True) as conn:
+            conn.execute("vacuum analyze")
+        checkpoint(self.stack.ledger_url)
+        with CpuMeter(self.stack.pids()) as cpu:
+            started = datetime.now(UTC)
+            request()
+            # As for a load, the tasks after the last commit do not count.
+            with psycopg.connect(self.stack.ledger_url, autocommit=True) as conn:
+                parameters = [self.spec.name, self.version]
+                self._await_runs(started, lambda: conn.execute(_REPLAYED, parameters).fetchone() == (len(expected),))
+        states = self._await_runs(started)
+        wrong = [txid for txid, count in self.commits().items() if count != expected.get(txid)]
+        if wrong or set(states) != {"success"}:
+            raise WrongOutput(
+                f"The runs of the {name} are {sorted(set(states))}, and {len(wrong)} transactions were not replayed "
+                f"exactly once. See the task logs in {self.stack.home / 'airflow' / 'logs'}."
+            )
+        [(ended,)] = self._query("select max(committed_at) from ratchet.transactions where pipeline = %s")
+        return self._report(name, (ended - started).total_seconds(), cpu.seconds, len(states))
+
+    def _await_runs(self, since: datetime, is_done: Callable[[], bool] = lambda: False) -> list[str]:
+        query = "select state from dag_run where dag_id = %s and (end_date is null or end_date >= %s)"
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
+        with psycopg.connect(self.stack.database_url("airflow"), autocommit=True) as conn:
+            while True:
+                time.sleep(_POLL_SECONDS)
+                states = [state for (state,) in conn.execute(query, [self.spec.name, since])]
+                if {"queued", "running"}.isdisjoint(states) or is_done() or time.monotonic() > deadline:
+                    return states
+
+    def _report(self, name: str, seconds: float, cpu: dict[str, float], runs: int) -> Timing:
+        self._check()
+        size = f"records: {self.backlog.records:,}, transactions: {len(self.commits()):,}, DAG runs: {runs}"
+        shares = ", ".join(f"{group} {used:.1f}" for group, used in cpu.items())
+        print(f"{self.spec.name} {name}: {seconds:.1f} s ({size}); CPU seconds: {shares}", flush=True)
+        return Timing(seconds, cpu[MACHINE])
+
+    @property
+    def _has_totals(self) -> bool:
+        return isinstance(self.spec.sinks[0], Accumulate)
+
+    def _check(self) -> None:
+        """Raise WrongOutput unless the sink has the result of the deployed version."""
+        table, expected = self.spec.sinks[0].name, _Shifted({}, self.backlog.records, of=self.backlog, by=self.version)
+        if not self._has_totals:
+            check_table(self.stack.ledger_url, table, expected)
+            return
+        counts, sums = np.bincount(expected.accounts), np.bincount(expected.accounts, expected.scores)
+        totals = [(account(key), int(sums[key]), int(counts[key])) for key in np.flatnonzero(counts).tolist()]
+        with psycopg.connect(self.stack.ledger_url) as conn:
+            query = sql.SQL("select account, score, n from {} order by 1").format(sql.Identifier(table))
+            if conn.execute(query).fetchall() != totals:
+                raise WrongOutput(f"{table} does not have the totals of version {self.version}.")
+
+    def _query(self, query: LiteralString) -> list[Any]:
+        with psycopg.connect(self.stack.ledger_url) as conn:
+            return conn.execute(query, [self.spec.name]).fetchall()
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Shifted(Backlog):
+    """The records of another backlog with higher scores."""
+
+    of: Backlog
+    by: int
+
+    def ids_at(self, numbers: np.ndarray) -> np.ndarray:
+        return self.of.ids_at(numbers)
+
+    def scores_of(self, ids: np.ndarray) -> np.ndarray:
+        return self.of.scores_of(ids) + self.by

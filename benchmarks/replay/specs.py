@@ -1,0 +1,24 @@
+"""The replayed pipelines and their code change. Airflow's tasks import this module."""
+
+from __future__ import annotations
+
+from benchmarks.end_to_end.specs import build_spec
+from ratchet import Pipeline
+
+JOBS = "bench_jobs"
+TRANSFORM = """import pyarrow as pa
+import pyarrow.compute as pc
+
+
+def transform(records: pa.Table) -> dict[str, pa.Table]:
+    scores = pc.add(records["score"], pa.scalar({version}, pa.int32()))
+    return {{"{name}_rows": records.set_column(records.column_names.index("score"), "score", scores)}}
+"""
+
+
+def versioned_spec(name: str, sink: str, topic: str, columns: str, keeps_records: bool, version: int) -> Pipeline:
+    """Return a pipeline with default sizes that adds `version` to every score. Version 0 has no transform."""
+    changes = {"schedule": "@daily", "transform": f"{JOBS}.{name}:transform" if version else None}
+    if keeps_records:
+        changes["keep_records"] = "forever"
+    return build_spec(name, sink, topic, columns, "").model_copy(update=changes)
