@@ -27,6 +27,7 @@ from sqlalchemy.exc import (
 
 from ratchet.errors import ConnectionsTaken, LedgerUnreachable, Locked, NotMigrated, OutcomeUnknown, SettingsError
 from ratchet.ledger import crowded, iam, migrations
+from ratchet.ledger.cursor import use_lazy_descriptions
 from ratchet.ledger.statement_cache import StatementCache
 
 _UNDEFINED_TABLE = "42P01"
@@ -87,6 +88,7 @@ class Ledger:
         except (ArgumentError, ValueError):
             # Not shown: it may hold a password.
             raise SettingsError("the ledger's URL is invalid. Use the form postgresql://USER@HOST/DATABASE") from None
+        use_lazy_descriptions(self.engine)
         iam.authenticate(self.engine, url)
         if waits:
             event.listen(self.engine, "do_connect", crowded.connect)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Connection, select
+from functools import cache
+from typing import Any
+
+from sqlalchemy import Connection, Select, bindparam, select
 
 from ratchet.errors import Fenced
 from ratchet.ledger.rows import SliceRow, Transaction
@@ -40,15 +43,16 @@ def check_try(row: Transaction, current: SliceRow, token: SliceToken) -> None:
         )
 
 
+@cache
+def _by_key(share: bool) -> Select[Any]:
+    query = select(slices).filter_by(**{name: bindparam(name) for name in ("pipeline", "txid", "epoch", "slice")})
+    return query.with_for_update(read=True) if share else query
+
+
 def read_slice(conn: Connection, pipeline: str, txid: int, epoch: int, number: int, *, share: bool = False) -> SliceRow:
     """The row of a slice, kept from being changed when `share`; Fenced where there is none."""
-    query = select(slices).where(
-        slices.c.pipeline == pipeline,
-        slices.c.txid == txid,
-        slices.c.epoch == epoch,
-        slices.c.slice == number,
-    )
-    row = SliceRow.one_or_none(conn.execute(query.with_for_update(read=True) if share else query))
+    key = {"pipeline": pipeline, "txid": txid, "epoch": epoch, "slice": number}
+    row = SliceRow.one_or_none(conn.execute(_by_key(share), key))
     if row is None:
         raise Fenced(f"{pipeline}: transaction {txid} has no slice {number} in epoch {epoch}")
     return row

@@ -38,6 +38,9 @@ _AT_A_TIME = 2_000
 _TOLD_EVERY = 10_000
 
 
+_INSERT = insert(events)
+
+
 def record(conn: Connection, row: Transaction, *, who: str, move: str, detail: dict[str, Any]) -> str:
     """Append one event of the transaction's `row` and return its hash; the caller holds that row's lock.
 
@@ -78,7 +81,7 @@ def _append(
         "previous_hash": before.hash or "",
     }
     event["hash"] = hash_of(event)
-    conn.execute(insert(events).values(event))
+    conn.execute(_INSERT, event)
     return event["hash"]
 
 

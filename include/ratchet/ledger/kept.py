@@ -12,7 +12,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass
 
-from sqlalchemy import BigInteger, ColumnElement, Connection, Numeric, any_, cast, func, select, tuple_
+from sqlalchemy import (
+    BigInteger,
+    ColumnElement,
+    Connection,
+    Numeric,
+    any_,
+    bindparam,
+    cast,
+    func,
+    select,
+    tuple_,
+)
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 
 from ratchet.ledger import kept_schemas, record_erasures
@@ -24,6 +35,7 @@ from ratchet.values.txids import Txids
 RELATION = (SCHEMA, kept_chunks.name)
 WRITER_NAME = "kept records"
 """Takes the place of a sink's name in a writer's registration."""
+_MANIFEST = select(kept_manifests).filter_by(pipeline=bindparam("pipeline"), txid=bindparam("txid"))
 _PAGE = 1_000
 _COPY = (
     "copy ratchet.kept_chunks (pipeline, txid, partition, first_offset, writer, last_offset, records, checksum, data) "
@@ -42,7 +54,8 @@ class Totals:
 
 
 def manifest(conn: Connection, pipeline: str, txid: int) -> Manifest | None:
-    return next(manifests(conn, pipeline, txid, txid), None)
+    row = conn.execute(_MANIFEST, {"pipeline": pipeline, "txid": txid}).first()
+    return None if row is None else Manifest(pipeline, txid, Contents.from_json(row._asdict()), row.kept_at)
 
 
 def manifests(conn: Connection, pipeline: str, first: int = 1, last: int | None = None) -> Iterator[Manifest]:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from datetime import datetime
-from typing import Literal
+from functools import lru_cache
+from typing import Any, Literal
 
-from sqlalchemy import BigInteger, ColumnElement, Connection, func, literal, select, update
+from sqlalchemy import BigInteger, ColumnElement, Connection, Select, func, literal, select, update
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 
 from ratchet.errors import Fenced
@@ -70,11 +71,16 @@ def within(column: ColumnElement[int], txids: Sequence[int]) -> ColumnElement[bo
 
 def of_run(conn: Connection, pipeline: str, run: Run, *, before_clear: bool = False) -> Request | None:
     """Return the run's request, or its last one from before it was cleared."""
+    row = conn.execute(_query(pipeline, run, before_clear)).mappings().first()
+    return None if row is None else Request(**row)
+
+
+@lru_cache(maxsize=16)
+def _query(pipeline: str, run: Run, before_clear: bool) -> Select[Any]:
     c = requests.c
     attempt = c.clear_number < run.clear_number if before_clear else c.clear_number == run.clear_number
     query = select(requests).where(c.pipeline == pipeline, c.run_id == run.run_id, attempt)
-    row = conn.execute(query.order_by(c.clear_number.desc()).limit(1)).mappings().first()
-    return None if row is None else Request(**row)
+    return query.order_by(c.clear_number.desc()).limit(1)
 
 
 def store(conn: Connection, request: Request) -> None:

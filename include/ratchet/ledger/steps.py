@@ -5,10 +5,23 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from datetime import datetime
+from functools import lru_cache
 from itertools import groupby
 from secrets import randbits
+from typing import Any
 
-from sqlalchemy import BigInteger, ColumnElement, Connection, and_, exists, func, insert, select, update
+from sqlalchemy import (
+    BigInteger,
+    ColumnElement,
+    Connection,
+    Select,
+    and_,
+    exists,
+    func,
+    insert,
+    select,
+    update,
+)
 
 from ratchet.ledger.refusals import Refusal, Skip
 from ratchet.ledger.rows import DestinationRow, Line, StepRow, Transaction
@@ -45,13 +58,9 @@ def new_token() -> int:
 
 def behind(conn: Connection, line: Line) -> DestinationRow | None:
     """An attached destination that lacks a step, so that nothing more may be decided; the caller has the lock."""
-    found = conn.execute(
-        select(destinations)
-        .where(*_attached(line.pipeline), destinations.c.step < line.step)
-        .order_by(destinations.c.destination)
-        .limit(1)
+    return next(
+        (each for each in destinations_of(conn, line.pipeline) if each.is_attached and each.step < line.step), None
     )
-    return DestinationRow.one_or_none(found)
 
 
 def is_behind(conn: Connection, pipeline: str) -> bool:
@@ -113,7 +122,12 @@ def delivered_until(conn: Connection, line: Line) -> int:
 
 def destinations_of(conn: Connection, pipeline: str) -> list[DestinationRow]:
     """All that the ledger knows of a pipeline, in the order of their addresses."""
-    return destinations_of_all(conn, [pipeline]).get(pipeline, [])
+    return DestinationRow.all(conn.execute(_destinations_query(pipeline)))
+
+
+@lru_cache(maxsize=256)
+def _destinations_query(pipeline: str) -> Select[Any]:
+    return select(destinations).where(destinations.c.pipeline == pipeline).order_by(destinations.c.destination)
 
 
 def destinations_of_all(conn: Connection, pipelines: Sequence[str]) -> dict[str, list[DestinationRow]]:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Select, and_, func, literal_column, select, text, update
+from sqlalchemy import ColumnElement, Connection, Select, and_, bindparam, func, literal_column, select, text, update
 
 from ratchet.errors import Fenced, IllegalMove
 from ratchet.ledger import history
@@ -22,7 +22,7 @@ def lock_pipeline(conn: Connection, pipeline: str) -> Line | None:
     Its head is locked besides: after waiting, PostgreSQL takes only of rows that it locks what they are by then.
     FOR NO KEY UPDATE lets foreign key checks pass; one by the holder of a transaction's lock would otherwise deadlock.
     """
-    return Line.one_or_none(conn.execute(_line(pipeline).with_for_update(key_share=True)))
+    return Line.one_or_none(conn.execute(_locked_line(pipeline)))
 
 
 def read_line(conn: Connection, pipeline: str) -> Line | None:
@@ -30,6 +30,12 @@ def read_line(conn: Connection, pipeline: str) -> Line | None:
     return Line.one_or_none(conn.execute(_line(pipeline)))
 
 
+@lru_cache(maxsize=256)
+def _locked_line(pipeline: str) -> Select[Any]:
+    return _line(pipeline).with_for_update(key_share=True)
+
+
+@lru_cache(maxsize=256)
 def _line(pipeline: str) -> Select[Any]:
     return (
         select(pipelines, heads.c.txid.label("head"))
@@ -84,10 +90,8 @@ def read_transaction(
 
     Locked against every other move when `lock`, and against moves but not against others that share it when `share`.
     """
-    query = select(transactions).where(
-        transactions.c.pipeline == pipeline, transactions.c.txid == txid, transactions.c.revision == revision
-    )
-    row = Transaction.one_or_none(conn.execute(query.with_for_update(read=share) if lock or share else query))
+    key = {"pipeline": pipeline, "txid": txid, "revision": revision}
+    row = Transaction.one_or_none(conn.execute(_by_key(lock, share), key))
     if row is None:
         known = select(pipelines.c.pruned, pipelines.c.last_txid).where(pipelines.c.pipeline == pipeline)
         pruned, last = conn.execute(known).one_or_none() or (0, 0)
@@ -96,6 +100,13 @@ def read_transaction(
         there = f"the last transaction is {last}" if last else "it has no transaction yet"
         raise Fenced(f"{pipeline}: there is no {name_of(txid, revision)}; {there}")
     return row
+
+
+@cache
+def _by_key(lock: bool, share: bool) -> Select[Any]:
+    """Frequent statements are built once, because that takes longer than running them."""
+    query = select(transactions).filter_by(**{name: bindparam(name) for name in ("pipeline", "txid", "revision")})
+    return query.with_for_update(read=share) if lock or share else query
 
 
 def newest_revision(conn: Connection, pipeline: str, txid: int) -> Transaction:

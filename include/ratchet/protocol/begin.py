@@ -108,10 +108,13 @@ def begin(
     kafka: OffsetsResponse | None = None
     while True:
         # Step 1: ask Airflow, and in the second round Kafka, without a lock: never while holding one.
-        with ledger.begin() as conn:
-            validation.probe(conn, spec)
-            migrations.check(conn)
-            candidates = claims.unclaimed(conn, spec)
+        candidates: list[Transaction] = []
+        # A busy run adopts nothing, and checks its tables itself.
+        if not busy:
+            with ledger.begin() as conn:
+                validation.probe(conn, spec)
+                migrations.check(conn)
+                candidates = claims.unclaimed(conn, spec)
         asked = {(c.dag_id, c.run_id): is_active(c.dag_id, c.run_id) for c in candidates if not c.claim_ended}
         # Step 2: decide, under the pipeline's lock.
         try:

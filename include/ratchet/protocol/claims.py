@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
+from functools import lru_cache
+from typing import Any
 
-from sqlalchemy import Connection, func, select, update
+from sqlalchemy import Connection, Select, func, select, update
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.errors import Fenced
@@ -80,26 +82,34 @@ def unclaimed(conn: Connection, spec: Pipeline) -> list[Transaction]:
     The newest revision of each transaction counts. Live transactions first, the lowest first, then revisions. Each row
     has `claim_ended`: where it is false, only Airflow can tell whether the run still lives.
     """
-    found = conn.execute(
+    return Transaction.all(conn.execute(_unclaimed(spec.name, spec.lease_seconds)))
+
+
+@lru_cache(maxsize=256)
+def _unclaimed(pipeline: str, lease_seconds: int) -> Select[Any]:
+    return (
         select(transactions)
         .where(
-            transactions.c.pipeline == spec.name,
+            transactions.c.pipeline == pipeline,
             is_unfinished(),
             transactions.c.halted_at.is_(None),
-            transactions.c.claim_ended | ~holds(spec.lease_seconds),
+            transactions.c.claim_ended | ~holds(lease_seconds),
             is_newest(),
         )
         .order_by(transactions.c.revision > 0, transactions.c.txid)
     )
-    return Transaction.all(found)
 
 
 def held_by(conn: Connection, pipeline: str, run: Run) -> list[Transaction]:
     """Return the unfinished work that this run claimed last, at any clear number, with live transactions first."""
+    return Transaction.all(conn.execute(_held_by(pipeline, run)))
+
+
+@lru_cache(maxsize=16)
+def _held_by(pipeline: str, run: Run) -> Select[Any]:
     c = transactions.c
     mine = c.pipeline == pipeline, c.dag_id == run.dag_id, c.run_id == run.run_id
-    query = select(transactions).where(*mine, is_unfinished(), is_newest()).order_by(c.revision > 0, c.txid)
-    return Transaction.all(conn.execute(query))
+    return select(transactions).where(*mine, is_unfinished(), is_newest()).order_by(c.revision > 0, c.txid)
 
 
 def abandoned(rows: list[Transaction], is_active: IsActive, line: Line, halt: Transaction | None) -> list[Transaction]:

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from sqlalchemy import Connection, func, insert, select
+from sqlalchemy import Connection, bindparam, func, insert, select
 
 from ratchet.ledger.schema import erasures
 from ratchet.ledger.work import Relation
 
 Sum = tuple[int, int]
 """A row count and the sum of the rows' hashes."""
+_AFFECTED = (
+    select(erasures.c.txid)
+    .where(erasures.c.pipeline == bindparam("pipeline"), erasures.c.txid.between(bindparam("first"), bindparam("last")))
+    .distinct()
+)
 
 
 def sums_by_txid(conn: Connection, pipeline: str, table: Relation, first: int, last: int) -> dict[int, Sum]:
@@ -24,9 +29,7 @@ def sums_by_txid(conn: Connection, pipeline: str, table: Relation, first: int, l
 
 def affected_txids(conn: Connection, pipeline: str, first: int, last: int) -> set[int]:
     """Return the txids in a range that have erased rows in any sink, even one that the spec no longer declares."""
-    c = erasures.c
-    conditions = (c.pipeline == pipeline, c.txid.between(first, last))
-    return set(conn.execute(select(c.txid).where(*conditions).distinct()).scalars())
+    return set(conn.scalars(_AFFECTED, {"pipeline": pipeline, "first": first, "last": last}))
 
 
 def record(conn: Connection, pipeline: str, table: Relation, erased: Mapping[int, Sum], who: str, reason: str) -> None:

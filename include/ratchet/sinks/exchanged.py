@@ -10,13 +10,14 @@ from sqlalchemy import Connection, Select, delete, func, insert, literal, select
 from sqlalchemy.dialects import postgresql
 
 from ratchet.ledger.requests import among
-from ratchet.ledger.schema import destinations, exchanged
+from ratchet.ledger.schema import exchanged
+from ratchet.ledger.steps import destinations_of
 from ratchet.ledger.work import Relation
 
 
 def sinks_with_destinations(conn: Connection, pipeline: str) -> frozenset[str]:
     """Return the sinks that have a registered destination, even a detached one, which may be attached again."""
-    return frozenset(conn.execute(select(destinations.c.sink).where(destinations.c.pipeline == pipeline)).scalars())
+    return frozenset(each.sink for each in destinations_of(conn, pipeline))
 
 
 def note(

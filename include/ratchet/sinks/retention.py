@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from sqlalchemy import Connection, func, insert, select, tuple_, update
+from sqlalchemy import Connection, bindparam, func, insert, select, tuple_, update
 
 from ratchet.ledger.schema import expired
 from ratchet.ledger.work import Relation
+
+_IN_ANY_SINK = select(func.max(expired.c.until_txid)).where(expired.c.pipeline == bindparam("pipeline"))
 
 
 def last_expired_txid(conn: Connection, pipeline: str, tables: Iterable[Relation]) -> int:
@@ -19,8 +21,7 @@ def last_expired_txid(conn: Connection, pipeline: str, tables: Iterable[Relation
 
 def in_any_sink(conn: Connection, pipeline: str) -> int:
     """Return the last txid that has expired from any sink, even one that the spec no longer declares, or 0."""
-    c = expired.c
-    return conn.execute(select(func.coalesce(func.max(c.until_txid), 0)).where(c.pipeline == pipeline)).scalar_one()
+    return conn.execute(_IN_ANY_SINK, {"pipeline": pipeline}).scalar_one() or 0
 
 
 def record(conn: Connection, pipeline: str, table: Relation, after: int, until_txid: int, rows: int) -> None:

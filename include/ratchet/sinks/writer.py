@@ -22,6 +22,7 @@ from ratchet.errors import Fenced, LedgerUnreachable, TransformError, WritingFai
 from ratchet.ledger import chunks, kept, writers
 from ratchet.ledger.connection import Ledger, be_patient, be_quick, driver_of
 from ratchet.ledger.fence import hold_try
+from ratchet.ledger.linger import closing_after
 from ratchet.ledger.manifest import Chunk
 from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag, clause
 from ratchet.sinks.binary import encoder_of, wire_batch
@@ -42,6 +43,8 @@ BUFFER_BYTES = 8 * 2**20
 """What a writer keeps of one sink's rows before it combines and sends them; memory is bounded by it."""
 _BUFFERS = 4
 """All sinks together hold at most this many full buffers."""
+
+LINGER_SECONDS = 1
 
 SENT_ROWS = 10_000
 """So many of them are turned into PostgreSQL's form at once."""
@@ -127,7 +130,9 @@ class Writer:
     Without rows there is no database transaction.
     """
 
-    def __init__(self, into: Into, tag: Tag, sinks: Sequence[Sink]):
+    def __init__(self, into: Into, tag: Tag, sinks: Sequence[Sink], *, lingers: bool = False):
+        """With `lingers`, the connection stays open for a moment, for this thread's next writer."""
+        self._lingers = lingers
         self._into, self._tag, self._sinks = into, tag, sinks
         self._going = {sink.name: _Going() for sink in sinks}
         self._open = ExitStack()
@@ -269,7 +274,8 @@ class Writer:
     def _connect(self) -> None:
         """Begin the one database transaction, when there are rows."""
         if self._conn is None:
-            ledger = self._open.enter_context(_ledger(self._into.ledger_url, get_ident()))
+            ledger = _ledger(self._into.ledger_url, get_ident())
+            self._open.enter_context(closing_after(ledger, LINGER_SECONDS if self._lingers else 0))
             self._conn = self._open.enter_context(ledger.begin())
             # A transform may take its time between two batches.
             be_patient(self._conn)

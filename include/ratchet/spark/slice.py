@@ -29,6 +29,7 @@ from ratchet.sinks.port import Sink
 from ratchet.sinks.staging import Staging
 from ratchet.sinks.types import POSITION
 from ratchet.sinks.writer import Into
+from ratchet.source.client_pool import ClientPool
 from ratchet.source.kafka import Kafka
 from ratchet.source.letters import letters_of
 from ratchet.source.offsets import KnownLogs
@@ -60,7 +61,14 @@ NOTHING = SinkVote((), 0, 0)
 _PLACE = [column.name for column in POSITION]
 
 
-def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: str, servers: Servers) -> Vote:
+def run_slice(
+    spark: SparkSession,
+    spec: Pipeline,
+    work: SliceWork,
+    ledger_url: str,
+    servers: Servers,
+    clients: ClientPool | None = None,
+) -> Vote:
     """Process one slice and return its vote, which the caller casts.
 
     1. Check that the topic is the planned one and still has the ranges; dead letters and kept records need no Kafka.
@@ -74,7 +82,7 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
     """
     ledger_url, work = iam.renewed(ledger_url), replace(work, ledger_url=iam.renewed(work.ledger_url))
     clock, reading = _Clock(), work
-    with _kafka([work], servers) as client:
+    with _kafka([work], servers, clients) as client:
         # Step 1
         with clock.step("start"):
             _check_topic(spec, work, client)
@@ -211,9 +219,12 @@ def _again(
         check()
 
 
-def _kafka(works: Sequence[SliceWork], servers: Servers) -> AbstractContextManager[Kafka | None]:
+def _kafka(
+    works: Sequence[SliceWork], servers: Servers, clients: ClientPool | None = None
+) -> AbstractContextManager[Kafka | None]:
     """Open a client only if a slice reads Kafka."""
-    return Kafka(servers.kafka) if any(work.reads_kafka for work in works) else nullcontext()
+    opening = clients.borrow if clients else Kafka
+    return opening(servers.kafka) if any(work.reads_kafka for work in works) else nullcontext()
 
 
 def _is_to_be_read(work: SliceWork) -> bool:

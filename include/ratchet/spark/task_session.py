@@ -9,6 +9,7 @@ from time import monotonic
 
 from pyspark.sql import SparkSession
 
+from ratchet.source.client_pool import ClientPool
 from ratchet.spark import failure
 from ratchet.spark.engine import Watch, prepared_session, session_for
 from ratchet.spec.pipeline import Pipeline
@@ -23,6 +24,7 @@ class TaskSession:
 
     def __init__(self, spec: Pipeline, url: str):
         self._spec, self._url = spec, url
+        self.brokers = ClientPool()
         self._changed, self._stack = Condition(), ExitStack()
         self._current: tuple[SparkSession, Watch] | None = None
         self._code_hash, self._opened_at, self._users = "", 0.0, 0
@@ -45,6 +47,7 @@ class TaskSession:
 
     def close(self) -> None:
         self._current = None
+        self.brokers.close()
         self._stack.close()
 
     def _acquire(self, kafka: Mapping[str, str]) -> tuple[SparkSession, Watch]:

@@ -64,7 +64,8 @@ class WriteTask:
         transform = transform_of(self.spec, self.intake.topics, self.intake.servers.endpoints)
         sinks = sinks_of(self.spec)
         by_name = {sink.name: sink for sink in sinks}
-        with Writer(self.into, tag, sinks) as writer:
+        # Replays come in quick succession, and a new session costs PostgreSQL more than a small one's rows.
+        with Writer(self.into, tag, sinks, lingers=self.into.token.revision > 0) as writer:
             for opened in self.intake.opened(batches, tally, writer):
                 if opened.rows.num_rows:
                     good = records(opened.rows, self.txn_time)

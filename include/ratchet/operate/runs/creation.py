@@ -26,7 +26,7 @@ from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 
-BATCH_TRANSACTIONS, BATCH_RECORDS = 100, 1_000_000
+BATCH_TRANSACTIONS, BATCH_RECORDS = 250, 1_000_000
 """The most that one run takes from the queue. Downstream DAGs hear of a batch only when it ends."""
 
 

@@ -40,6 +40,8 @@ from ratchet.source.offsets import KnownLogs
 from ratchet.spec.pipeline import Pipeline
 
 _MAX_IDLE_ROUNDS = 20
+_PROBE_SECONDS = 1
+"""How often a run that works ahead checks that no migration has outdated its spec."""
 _END_OF_TIME = datetime(9999, 1, 1, tzinfo=UTC)
 """A record of any interval may have an event time in a backfill's period."""
 _LEFT_TO_OTHERS = (Skip.ADOPTED, Skip.COMMITTED_BY_ANOTHER, Skip.REPLAY_WAITS, Skip.COMMITTED_BEFORE)
@@ -144,12 +146,17 @@ class Runner:
             requests.change(conn, request, attempt=func.greatest(schema.requests.c.attempt, attempt))
             lookahead = lookahead if lookahead and is_safe(conn, self.spec) else None
         idle_rounds, commits, ahead = 0, 0, list[Begun]()
+        probed_at = monotonic()
         while idle_rounds < _MAX_IDLE_ROUNDS:
             idle_rounds += 1
             if (request := self._stored()).attempt != attempt:
                 raise Fenced(f"{self.spec.name}: attempt {request.attempt} of this task has taken over")
             if request.ended_at:
                 ahead.clear()
+            if ahead and monotonic() - probed_at > _PROBE_SECONDS:
+                with self.ledger.begin() as conn:
+                    validation.probe(conn, self.spec)
+                probed_at = monotonic()
             begun = ahead.pop(0) if ahead else self._claim_next(request)
             if isinstance(begun, Begun):
                 try:

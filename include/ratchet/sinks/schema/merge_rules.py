@@ -21,6 +21,8 @@ from ratchet.sinks.schema.renames import Rename
 from ratchet.sinks.totals.definitions import totals_difference
 from ratchet.spec.pipeline import Pipeline
 
+_OF_PIPELINE = sa.select(targets).where(targets.c.pipeline == sa.bindparam("pipeline"))
+
 
 def find_difference(conn: Connection, spec: Pipeline) -> str | None:
     """Describe how the spec's merge rules differ from the stored ones, or return None."""
@@ -44,7 +46,7 @@ def _outdated_type(stored: Mapping[str, Any], sink: Sink) -> str | None:
 
 def of_pipeline(conn: Connection, spec: Pipeline) -> dict[tuple[str, str], dict[str, Any]]:
     """Return the stored merge rules of the pipeline's tables, by schema and name."""
-    rows = conn.execute(sa.select(targets).where(targets.c.pipeline == spec.name))
+    rows = conn.execute(_OF_PIPELINE, {"pipeline": spec.name})
     return {(row.schema, row.name): row.fold for row in rows}
 
 
