@@ -103,7 +103,7 @@ PLANTS = [
     plant(
         "a commit does without the lock on the pipeline",
         "ledger/transactions.py",
-        "conn.execute(_line(pipeline).with_for_update(key_share=True))",
+        "conn.execute(_locked_line(pipeline))",
         "conn.execute(_line(pipeline))",
     ),
     plant(
@@ -130,7 +130,7 @@ PLANTS = [
         "protocol/claims.py",
         "    return [row for row in within if row.claim_ended or not is_active(row.dag_id, row.run_id)]",
         "    return within",
-        ("protocol/claims.py", "            transactions.c.claim_ended | ~holds(spec.lease_seconds),\n", ""),
+        ("protocol/claims.py", "            transactions.c.claim_ended | ~holds(lease_seconds),\n", ""),
     ),
     plant(
         "a lease does not fence",
