@@ -9,7 +9,7 @@ from tests.acceptance.transforms import HOLDS
 from tests.until import until
 from tests.upgrade.releases import FORMAT_3, extract, python
 
-from .deployment import PIPELINES, Deployment
+from .deployment import DAYS, PIPELINES, Deployment
 
 
 @pytest.fixture(scope="package")
@@ -30,6 +30,8 @@ def deployed(servers, holds, scratch):
     """Return a function that gives a running pipeline. Commit 837a62c5 created the ledger and loaded `upgraded`."""
     pipelines = {name: Deployment(name, servers, holds) for name in ("daily", "interval", "manual", "arriving")}
     pipelines["upgraded"] = Deployment("upgraded", servers, holds, partitions=1)
+    pipelines["offline"] = Deployment("offline", servers, holds)
+    pipelines["offline"].produce_days(DAYS[:1])
     for name in ("daily", "interval", "upgraded"):
         pipelines[name].produce_days()
     release = extract(FORMAT_3, scratch / "backfill-release", "include/ratchet")

@@ -1,0 +1,3 @@
+from ..specs import spec
+
+PIPELINE = spec("offline", schedule="@daily", keep_records="forever", max_records=60)
