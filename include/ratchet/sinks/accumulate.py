@@ -206,10 +206,11 @@ class Accumulate(Keyed, frozen=True):
     def reduced(self, deltas: FromClause, names: Sequence[str]) -> sa.Select:
         keys = [deltas.c[n] for n in self.key_names]
         measures = [n for n in names if n not in self.key_names]
-        wholes = [cast(self._aggregate(deltas.c[m]), deltas.c[m].type).label(m) for m in measures]
+        wholes = [cast(self.merge_measure(deltas.c[m]), deltas.c[m].type).label(m) for m in measures]
         return select(*keys, *wholes, func.max(deltas.c._txid).label(TXID.name)).group_by(*keys)
 
-    def _aggregate(self, measure: sa.ColumnElement) -> sa.ColumnElement:
+    def merge_measure(self, measure: sa.ColumnElement) -> sa.ColumnElement:
+        """Return the sum, minimum or maximum of a measure's column."""
         return getattr(func, self._part(measure.name))(measure)
 
     def replace(self, conn: Connection, of: Delta, head: int) -> Touched:
@@ -226,13 +227,13 @@ class Accumulate(Keyed, frozen=True):
         if head < subtotals.MIN_HEAD:
             super()._fold_up_to(conn, of, folded, wanted, same_key, head)
         else:
-            subtotals.Subtotals(conn, self, head, self._aggregate).recompute(folded, wanted, same_key, of.txid)
+            subtotals.recompute(conn, self, folded, wanted, same_key, of.txid, head)
 
     def verify_state(self, conn: Connection, since: int, head: int) -> Check:
         check, faults = super().verify_state(conn, since, head), Faults()
         if head >= subtotals.MIN_HEAD:
             make_room(conn)
-            for first, last in subtotals.Subtotals(conn, self, head, self._aggregate).damaged(since):
+            for first, last in subtotals.damaged(conn, self, since, head):
                 faults.add(
                     f"the cached subtotals of transactions {first} to {last} differ from their deltas. Replay one of "
                     "these transactions to discard them"

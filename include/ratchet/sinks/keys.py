@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 
 import sqlalchemy as sa
 from sqlalchemy import Connection, FromClause, Table, and_, cast, func, or_
@@ -25,11 +26,17 @@ def same_keys(one: FromClause, other: FromClause, keys: list[str]) -> list[sa.Co
 
 def matches_in(conn: Connection, rows: FromClause, keys: Table) -> list[sa.ColumnElement[bool]]:
     """Return `same_keys` for a table of keys, without a second index search for the keys that have no null."""
-    names = keys.c.keys()
-    equal, *with_nulls = same_keys(rows, keys, names)
-    if with_nulls and conn.execute(sa.select(sa.exists().where(has_null(keys, names)))).scalar_one():
-        return [equal, and_(has_null(keys, names), *with_nulls)]
+    equal, *with_nulls = _matches(rows, keys)
+    if with_nulls and conn.execute(sa.select(sa.exists().where(has_null(keys, keys.c.keys())))).scalar_one():
+        return [equal, *with_nulls]
     return [equal]
+
+
+@lru_cache(maxsize=256)
+def _matches(rows: FromClause, keys: Table) -> tuple[sa.ColumnElement[bool], ...]:
+    """Return the same objects each time, so that statements can be cached by them."""
+    equal, *with_nulls = same_keys(rows, keys, keys.c.keys())
+    return equal, *(and_(has_null(keys, keys.c.keys()), each) for each in with_nulls)
 
 
 def has_null(of: FromClause, keys: list[str]) -> sa.ColumnElement[bool]:
@@ -64,10 +71,16 @@ def temporary(conn: Connection, name: str, like: Iterable[sa.ColumnElement]) -> 
     """An empty table with these columns, for this database transaction; rows of before a column was declared not null
     fit too.
     """
-    columns = [sa.Column(c.name, c.type) for c in like]
-    made = Table(name[:63], sa.MetaData(), *columns, prefixes=["TEMPORARY"], postgresql_on_commit="DROP")
+    made = _temporary(name[:63], tuple((c.name, c.type) for c in like))
     made.create(conn)
     return made
+
+
+@lru_cache(maxsize=1024)
+def _temporary(name: str, types: tuple[tuple[str, sa.types.TypeEngine], ...]) -> Table:
+    """Return the same object each time, so that SQLAlchemy compiles a statement about it once."""
+    columns = [sa.Column(*each) for each in types]
+    return Table(name, sa.MetaData(), *columns, prefixes=["TEMPORARY"], postgresql_on_commit="DROP")
 
 
 def count_rows(conn: Connection, table: Table) -> None:

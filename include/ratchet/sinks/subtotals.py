@@ -13,18 +13,21 @@ Functions that write need the rows lock.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 from sqlalchemy import CTE, ColumnElement, Connection, FromClause, Select, Table, func, select
 from sqlalchemy.exc import DataError, IntegrityError
 
 from ratchet.sinks.bulk_merge import disabled_plans
-from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import same_keys, txid_of_key
+
+if TYPE_CHECKING:
+    from ratchet.sinks.accumulate import Accumulate
 
 LEVEL_STEP = 2**56
 FANOUT = 8
@@ -35,6 +38,9 @@ MIN_HEAD = 64
 """A shorter history is cheaper to read in full."""
 
 _OTHER_PLANS = ("seqscan", "bitmapscan")
+_END = sa.bindparam("_end", type_=sa.BigInteger)
+"""The txid after the head."""
+_REVISED = sa.bindparam("_revised", type_=sa.BigInteger)
 Query = Select[*tuple[Any, ...]]
 
 
@@ -48,10 +54,7 @@ class _Level:
     """The blocks of one size. Level 0 is the deltas themselves."""
 
     number: int
-
-    @property
-    def size(self) -> int:
-        return FANOUT**self.number
+    size: int
 
     @property
     def offset(self) -> int:
@@ -67,9 +70,13 @@ class _Level:
         return start, start + _number(self.size)
 
 
-def _levels(head: int) -> list[_Level]:
+def _level(number: int) -> _Level:
+    return _Level(number, FANOUT**number)
+
+
+def _levels(head: int) -> tuple[_Level, ...]:
     """Return the levels that can have subtotals, highest first."""
-    return [_Level(n) for n in range(head.bit_length(), 0, -1) if FANOUT**n <= head]
+    return tuple(_level(n) for n in range(head.bit_length(), 0, -1) if FANOUT**n <= head)
 
 
 def discard(conn: Connection, deltas: Table, first: int, last: int) -> None:
@@ -78,93 +85,104 @@ def discard(conn: Connection, deltas: Table, first: int, last: int) -> None:
         highest = conn.execute(select(deltas.c._txid).order_by(deltas.c._txid.desc()).limit(1)).scalar() or 0
         ranges = [
             deltas.c._txid.between(level.offset + level.start(first), level.offset + level.start(last) + level.size - 1)
-            for level in map(_Level, range(1, highest // LEVEL_STEP + 1))
+            for level in map(_level, range(1, highest // LEVEL_STEP + 1))
         ]
         if ranges:
             conn.execute(sa.delete(deltas).where(sa.or_(*ranges)))
 
 
-class Subtotals:
-    """A sink's subtotals up to a head.
+def recompute(
+    conn: Connection, sink: Accumulate, result: Table, keys: Table, same_key: ColumnElement[bool], txid: int, head: int
+) -> None:
+    """Insert the keys' totals into `result` for a revision of `txid`, and store the missing subtotals."""
+    reading, storing = _statements(sink, result, keys, same_key, _levels(head))
+    parameters = {_END.key: head + 1, _REVISED.key: txid}
+    with disabled_plans(conn, *_OTHER_PLANS):
+        # A subtotal can overflow, or violate a constraint that the user added, although the total does not.
+        with suppress(DataError, IntegrityError), conn.begin_nested():
+            conn.execute(storing, parameters)
+            return
+        conn.execute(reading, parameters)
 
-    `aggregate` takes a measure's column and returns its sum, minimum or maximum.
-    """
 
-    def __init__(
-        self, conn: Connection, sink: Keyed, head: int, aggregate: Callable[[ColumnElement[Any]], ColumnElement[Any]]
-    ):
-        self._conn, self._sink, self._head, self._aggregate = conn, sink, head, aggregate
-        self._deltas, self._keys = sink.delta, sink.key_names
-        self._names = [column.name for column in sink.written]
-        self._measures = [name for name in self._names if name not in self._keys]
+@lru_cache(maxsize=128)
+def _statements(
+    sink: Accumulate, result: Table, keys: Table, same_key: ColumnElement[bool], levels: tuple[_Level, ...]
+) -> tuple[Query, Query]:
+    """Build the statement without and with the storing of subtotals, which can take longer than running it."""
+    deltas, indexed, names = sink.delta, txid_of_key(sink.delta), [*sink.key_names, *sink.measures]
+    # Most keys of a sink with many keys have no subtotal, and need no search of each level.
+    cached = select(indexed.label("_txid")).where(same_key, indexed >= _number(LEVEL_STEP)).correlate(keys)
+    cached = cached.order_by(indexed).limit(_number(1)).lateral("_cached")
+    plain = _search(sink, _level(0), same_key, _number(0), _END).where(cached.c._txid.is_(None))
+    layered = select(_history(sink, keys, same_key, levels)).where(cached.c._txid.is_not(None)).offset(_number(0))
+    history = sa.union_all(plain.correlate(keys, cached), layered.correlate(cached)).lateral("_either")
+    rows = select(keys, history).select_from(keys.outerjoin(cached, sa.true()).join(history, sa.true())).cte("_rows")
+    totals = sa.insert(result).from_select([*names, "_txid"], sink.reduced(rows, names))
+    missing = sa.union_all(*(_missing(sink, rows, level) for level in levels))
+    store = sa.insert(deltas).from_select([*names, "_txid", "_writer"], missing)
+    reading = select(sa.true()).add_cte(totals.cte("_totals"))
+    return reading, reading.add_cte(store.cte("_stored"))
 
-    def recompute(self, result: Table, keys: FromClause, same_key: ColumnElement[bool], revised: int) -> None:
-        """Insert the totals of the keys into `result`, and store the missing subtotals."""
-        history = self._history(keys, same_key)
-        rows = select(*keys.c, history).select_from(keys.join(history, sa.true())).cte("_rows")
-        totals = self._sink.reduced(rows, self._names)
-        statement = sa.insert(result).from_select(totals.selected_columns.keys(), totals)
-        missing = sa.union_all(*(self._missing(rows, level, revised) for level in _levels(self._head)))
-        store = sa.insert(self._deltas).from_select([*self._keys, *self._measures, "_txid", "_writer"], missing)
-        with disabled_plans(self._conn, *_OTHER_PLANS):
-            # A subtotal can overflow, or violate a constraint that the user added, although the total does not.
-            with suppress(DataError, IntegrityError), self._conn.begin_nested():
-                self._conn.execute(statement.add_cte(store.cte("_stored")))
-                return
-            self._conn.execute(statement)
 
-    def _history(self, keys: FromClause, same_key: ColumnElement[bool]) -> FromClause:
-        """Select rows that include each delta of a key once. Each level is searched where the higher ones have none."""
-        deltas, indexed = self._deltas, txid_of_key(self._deltas)
-        uncovered = func.int8multirange(func.int8range(_number(0), _number(self._head + 1)))
-        parts: list[CTE] = []
-        for level in (*_levels(self._head), _Level(0)):
-            ranges = select(func.unnest(uncovered).label("_range")).subquery()
-            offset, txids = _number(level.offset), ranges.c._range
-            tags = (deltas.c._txid - offset).label("_txid"), _number(level.number).label("_level")
-            search = select(*deltas.c[*self._measures], *tags).correlate(keys, ranges)
-            search = search.where(same_key, indexed >= func.lower(txids) + offset, indexed < func.upper(txids) + offset)
-            # OFFSET keeps PostgreSQL from making this a join, which could read all of the key's rows.
-            rows = search.offset(sa.literal_column("0")).lateral()
-            part = select(rows).select_from(ranges.join(rows, sa.true())).cte(f"_level_{level.number}")
-            parts.append(part)
-            covered = func.coalesce(func.range_agg(func.int8range(*level.bounds(part.c._txid))), func.int8multirange())
-            uncovered = uncovered.op("-")(select(covered).scalar_subquery())
-        return sa.union_all(*map(select, parts)).add_cte(*parts, nest_here=True).lateral("_history")
+def _search(
+    sink: Accumulate, level: _Level, same_key: ColumnElement[bool], start: ColumnElement[int], end: ColumnElement[int]
+) -> Query:
+    """Select a key's rows of one level, from transaction `start` until before `end`."""
+    deltas, indexed, offset = sink.delta, txid_of_key(sink.delta), _number(level.offset)
+    tags = (deltas.c._txid - offset).label("_txid"), _number(level.number).label("_level")
+    rows = select(*deltas.c[*sink.measures], *tags).where(same_key, indexed >= start + offset, indexed < end + offset)
+    # OFFSET keeps PostgreSQL from making this a join, which could read all of the key's rows.
+    return rows.offset(_number(0))
 
-    def _missing(self, rows: FromClause, level: _Level, revised: int) -> Query:
-        """Select a level's new subtotals, except in the revised block, which the next replay is likely to change."""
-        keys, txid, own = rows.c[*self._keys], rows.c._txid, level.start(revised)
-        measures = map(self._aggregate, rows.c[*self._measures])
-        return (
-            select(*keys, *measures, func.max(txid) + _number(level.offset), _number(0))
-            .where(rows.c._level < level.number, txid < level.start(self._head + 1))
-            .where(~txid.between(own, own + level.size - 1))
-            .group_by(*keys, txid // _number(level.size))
-            .having(func.count() >= MIN_ROWS)
+
+def _history(sink: Accumulate, keys: Table, same_key: ColumnElement[bool], levels: tuple[_Level, ...]) -> FromClause:
+    """Select rows that include each delta of a key once. Each level is searched where the higher ones have none."""
+    uncovered = func.int8multirange(func.int8range(_number(0), _END))
+    parts: list[CTE] = []
+    for level in (*levels, _level(0)):
+        ranges = select(func.unnest(uncovered).label("_range")).subquery()
+        search = _search(sink, level, same_key, func.lower(ranges.c._range), func.upper(ranges.c._range))
+        rows = search.correlate(keys, ranges).lateral()
+        part = select(rows).select_from(ranges.join(rows, sa.true())).cte(f"_level_{level.number}")
+        parts.append(part)
+        covered = func.coalesce(func.range_agg(func.int8range(*level.bounds(part.c._txid))), func.int8multirange())
+        uncovered = uncovered.op("-")(select(covered).scalar_subquery())
+    return sa.union_all(*map(select, parts)).add_cte(*parts, nest_here=True).lateral("_history")
+
+
+def _missing(sink: Accumulate, rows: FromClause, level: _Level) -> Query:
+    """Select a level's new subtotals, except in the revised block, which the next replay is likely to change."""
+    keys, size = rows.c[*sink.key_names], _number(level.size)
+    block, measures = rows.c._txid // size, map(sink.merge_measure, rows.c[*sink.measures])
+    return (
+        select(*keys, *measures, func.max(rows.c._txid) + _number(level.offset), _number(0))
+        .where(rows.c._level < level.number, block < _END // size, block != _REVISED // size)
+        .group_by(*keys, block)
+        .having(func.count() >= MIN_ROWS)
+    )
+
+
+def damaged(conn: Connection, sink: Accumulate, since: int, head: int) -> Iterator[tuple[int, int]]:
+    """Yield the first and last txid of each block from `since` on whose subtotals differ from its deltas."""
+    deltas, indexed, stored = sink.delta, txid_of_key(sink.delta), sink.delta.alias("_stored")
+    for level in _levels(head):
+        txid = stored.c._txid - _number(level.offset)
+        start, end = level.bounds(txid)
+        in_block = (
+            select(deltas).where(same_key, indexed >= start, indexed < end).correlate(stored)
+            for same_key in same_keys(deltas, stored, sink.key_names)
         )
-
-    def damaged(self, since: int) -> Iterator[tuple[int, int]]:
-        """Yield the first and last txid of each block from `since` on whose subtotals differ from its deltas."""
-        deltas, indexed = self._deltas, txid_of_key(self._deltas)
-        stored = deltas.alias("_stored")
-        for level in _levels(self._head):
-            txid = stored.c._txid - _number(level.offset)
-            start, end = level.bounds(txid)
-            in_block = (
-                select(deltas).where(same_key, indexed >= start, indexed < end).correlate(stored)
-                for same_key in same_keys(deltas, stored, self._keys)
-            )
-            rows = sa.union_all(*in_block).subquery()
-            expected = func.row(*map(self._aggregate, rows.c[*self._measures]), func.max(rows.c._txid))
-            differs = select(expected.is_distinct_from(func.row(*stored.c[*self._measures], txid))).correlate(stored)
-            first = level.start(since + level.size - 1) if since > 1 else 0
-            blocks = (
-                select(start)
-                .where(stored.c._txid.between(level.offset + first, level.offset + LEVEL_STEP - 1))
-                .group_by(start, *stored.c[*self._keys])
-                .having(func.bool_or(differs.scalar_subquery()) | (func.count() > 1))
-            )
-            with disabled_plans(self._conn, *_OTHER_PLANS):
-                starts = self._conn.scalars(blocks.distinct().order_by(start)).all()
-            yield from ((max(each, 1), each + level.size - 1) for each in starts)
+        rows = sa.union_all(*in_block).subquery()
+        expected = func.row(*map(sink.merge_measure, rows.c[*sink.measures]), func.max(rows.c._txid))
+        differs = select(expected.is_distinct_from(func.row(*stored.c[*sink.measures], txid))).correlate(stored)
+        first = level.start(since + level.size - 1) if since > 1 else 0
+        blocks = (
+            select(start)
+            .where(stored.c._txid.between(level.offset + first, level.offset + LEVEL_STEP - 1))
+            .group_by(start, *stored.c[*sink.key_names])
+            .having(func.bool_or(differs.scalar_subquery()) | (func.count() > 1))
+        )
+        with disabled_plans(conn, *_OTHER_PLANS):
+            starts = conn.scalars(blocks.distinct().order_by(start)).all()
+        yield from ((max(each, 1), each + level.size - 1) for each in starts)
