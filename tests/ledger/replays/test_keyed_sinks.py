@@ -75,6 +75,23 @@ def test_losing_a_separating_deletion_is_refused(ledger, log, key):
     assert [fault for check in verify(ledger, SPEC) for fault in check.faults] == []
 
 
+@pytest.mark.slow
+def test_conflict_at_an_unchanged_position_is_refused(ledger, log):
+    def run(name, clear_number, at, key, is_deleted=False):
+        begun = start(ledger, SPEC, log, name, clear_number)
+        do(ledger, SPEC, begun, partial(_row_at, at, {"k": key, "a": 1, "_deleted": is_deleted}))
+        commit(ledger, SPEC, begun.claim)
+        settle(ledger, SPEC, Run("dag", name, clear_number), succeeded=True)
+
+    run("a", 0, (0, 3), "x")
+    run("b", 0, (0, 14), "y", is_deleted=True)
+    run("c", 0, (1, 25), "y")
+    with pytest.raises(Refused, match="key x is in partition 0 at offset 3 and in partition 1 at offset 25"):
+        run("c", 1, (1, 25), "x")
+    with pytest.raises(Refused, match="key y is in partition 0 at offset 14 and in partition 1 at offset 25"):
+        run("b", 1, (0, 14), "y")
+
+
 def _row_at(at: tuple[int, int], row: dict, partition: int, offset: int) -> dict[str, list[dict]]:
     return {"latest": [row]} if (partition, offset) == at else {}
 
