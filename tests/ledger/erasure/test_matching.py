@@ -8,12 +8,15 @@ import pytest
 
 from ratchet import Append, Avro, CloudEvents, Csv, Debezium, Json, KafkaConnect, Pipeline, Route, Topic
 from ratchet.errors import IllegalMove, KeptRecordsDamaged, SettingsError
+from ratchet.formats.envelope import Envelope
+from ratchet.formats.registry import client
 from ratchet.ledger.topics import Topics
 from ratchet.operate.deletion import record_search
 from ratchet.operate.deletion.record_conditions import Conditions
-from ratchet.operate.deletion.record_matcher import Matcher
+from ratchet.operate.deletion.record_matcher import Matcher, _restricted
 from ratchet.testing import Record
 from ratchet.testing.records import batch_of
+from tests.ledger.replays.test_kept_schemas import CASES, CONNECTION, REGISTERED, declare, registry  # noqa: F401
 
 from .sandbox import ALICE, BOB, FIELDS, LATEST, order, spec_of
 
@@ -186,3 +189,29 @@ def test_routes(open_box):
     assert box.erase_records(email=ALICE).topics == {"people": 1}
     box.commit()
     assert [box.ids(name) for name in columns] == [[1]] * 3 and not box.tables_with(ALICE)
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("name", ["protobuf", "debezium"])
+def test_without_the_schema_registry(open_box, registry, name):  # noqa: F811
+    value, record = REGISTERED[name]
+    box = open_box(declare(value), endpoints={CONNECTION: registry.endpoint})
+    box.commit([record, b"invalid"])
+    registry.schemas = None
+    client._known.clear()
+    assert box.erase_records(a=1).rows == {1: 1}
+    box.commit()
+    assert box.query("table rows") == []
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("name", CASES)
+def test_each_column_decodes_alone(name):
+    case = CASES[name]
+    source = Topic("t", value=case.format)
+    batch = batch_of([Record(each, headers=dict(case.headers)) for each, rows in case.values.items() if rows])
+    whole = Envelope(source).open(batch).rows
+    for column in source.columns:
+        alone = Envelope(_restricted(source, [column.name])).open(batch).rows
+        cells = [set(map(str, rows.select(["_offset", column.name]).to_pylist())) for rows in (alone, whole)]
+        assert cells[0] == cells[1]

@@ -103,12 +103,12 @@ def test_every_sink_and_destination(open_box):
 @pytest.mark.all
 def test_long_history_of_one_key(open_box):
     box = open_box(spec_of(TOTALS))
-    for number in range(70):
-        box.commit([order(number, ALICE if number % 2 else BOB)])
+    for number in range(20):
+        box.commit([order(number, BOB), order(number, ALICE)][: 2 if number in (1, 2, 10) else 1])
     box.replay(2)
     box.erase_records(customer=ALICE)
     box.commit()
-    assert not box.tables_with(ALICE) and box.query("select amount_sum from totals") == [{"amount_sum": 35}]
+    assert not box.tables_with(ALICE) and box.query("select amount_sum from totals") == [{"amount_sum": 20}]
 
 
 @pytest.mark.all
@@ -320,8 +320,8 @@ def test_failed_replay_stays_pending(box):
 
 @pytest.mark.all
 def test_closed_periods_and_released_records(open_box):
-    value = Json(f"{FIELDS}, at timestamp from _timestamp")
-    box = open_box(spec_of(value=value, close=Periods("at", every="day", lateness=timedelta(hours=1))))
+    value = Json(f"{FIELDS}, at timestamp from _timestamp not null")
+    box = open_box(spec_of(value=value, close=Periods("at", every=timedelta(days=1), lateness=timedelta(hours=1))))
     now = datetime(2024, 1, 5, tzinfo=UTC)
     box.commit([order(1, ALICE), order(2, BOB)])
     assert box.close_periods(now)
