@@ -16,6 +16,7 @@ from ratchet.spark import failure
 from ratchet.spark.engine import session_for
 from ratchet.spark.servers import Servers
 from ratchet.spark.slice import run_slice
+from ratchet.spark.task_session import TaskSession
 from ratchet.spec.pipeline import Pipeline
 
 SECONDS_TO_STOP = 10
@@ -25,8 +26,18 @@ SECONDS_TO_STOP = 10
 class ConnectJob:
     """The job function in a kept session of the server at `url`; every operation carries the try's tag."""
 
-    def __init__(self, url: str, spec: Pipeline, work: SliceWork, ledger: Ledger, servers: Servers):
-        self._url, self._spec, self._work, self._ledger, self._servers = url, spec, work, ledger, servers
+    def __init__(
+        self,
+        url: str,
+        spec: Pipeline,
+        work: SliceWork,
+        ledger: Ledger,
+        servers: Servers,
+        shared: TaskSession | None = None,
+    ):
+        self._spec, self._work, self._ledger, self._servers = spec, work, ledger, servers
+        self._open_session = shared.use if shared else partial(session_for, spec, url)
+        self._brokers = shared.brokers if shared else None
         token = work.token
         self.tag = f"ratchet-{token.pipeline}-{token.txid}-{token.epoch}-{token.slice}-{token.try_number}"
         self._session: Any = None
@@ -34,12 +45,14 @@ class ConnectJob:
 
     def run(self) -> str:
         recorded = errors_recorded(self._ledger, self._work.token)
-        with recorded, session_for(self._spec, self._url, self._servers.kafka) as session:
+        with recorded, self._open_session(self._servers.kafka) as session:
             session.addTag(self.tag)
             self._session = session
             self._session.registerProgressHandler(report_spark_tasks)
             try:
-                run = partial(run_slice, session, self._spec, self._work, self._ledger.url, self._servers)
+                run = partial(
+                    run_slice, session, self._spec, self._work, self._ledger.url, self._servers, self._brokers
+                )
                 return str(process_slice(self._ledger, self._spec, self._work, run))
             finally:
                 self._session = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
     from ratchet.ledger.work import Claim, SliceWork
     from ratchet.spark.servers import Servers
+    from ratchet.spark.task_session import TaskSession
 
 SLICE_NAME = "{{ task.item.get('of', '?') }}: {{ task.item['name'] }}"
 """What the grid shows for each mapped task, with its transaction: `12: flights-0 [120,240)`."""
@@ -40,7 +42,7 @@ class ProcessOperator(PipelineOperator):
     def __init__(self, *, pipeline: str, item: dict[str, Any], **kwargs: Any):
         super().__init__(pipeline=pipeline, **kwargs)
         self.item = item
-        self._job: Job | None = None
+        self._jobs: list[Job] = []
         self._is_killed = False
 
     def execute(self, context: Any, event: dict[str, Any] | None = None) -> None:
@@ -49,19 +51,41 @@ class ProcessOperator(PipelineOperator):
 
         with working_on(self.pipeline) as spec:
             target = connections.spark_target(spec.spark)
+            if self.item["slice"] is None:
+                self._work(context, spec, target)
+                return
             with Ledger(connections.ledger_url(spec.ledger)) as ledger:
-                process = partial(self._process, context, ledger, spec, target)
-                if self.item["slice"] is None:
-                    from ratchet.airflow.requests import work
-
-                    if trigger := work(context, ledger, spec, process):
-                        self.defer(trigger=trigger, method_name="execute")
-                    return
                 claim = claims.claim_of(ledger, run_of(context))
                 with about(claim):
                     if self.item.get("starts_run"):
                         start_another(context, ledger, spec, partial(offsets_of, spec), claim.txid)
-                    process(claim, self.item["slice"])
+                    self._process(context, ledger, spec, target, claim, self.item["slice"])
+
+    def _work(self, context: Any, spec: Pipeline, target: SparkTarget) -> None:
+        """Process and commit the transactions of the run's request."""
+        from ratchet.airflow.requests import concurrent_slices, work
+        from ratchet.airflow.slices import SliceExecutor
+        from ratchet.ledger.connection import Ledger
+        from ratchet.spark.task_session import TaskSession
+
+        limit = concurrent_slices(self, spec, target)
+        with (
+            Ledger(connections.ledger_url(spec.ledger), pool_size=limit + 2) as ledger,
+            closing(TaskSession(spec, target.url)) if target.connect else nullcontext() as session,
+        ):
+            process = partial(self._process, context, ledger, spec, target, session=session)
+            try:
+                with closing(SliceExecutor(process, limit)) as executor:
+                    trigger = work(context, ledger, spec, executor, self._check_alive)
+            finally:
+                if self._jobs:
+                    self.on_kill()
+        if trigger:
+            self.defer(trigger=trigger, method_name="execute")
+
+    def _check_alive(self) -> None:
+        if self._is_killed:
+            raise AirflowException("the task was stopped")
 
     def _process(
         self,
@@ -71,14 +95,14 @@ class ProcessOperator(PipelineOperator):
         target: SparkTarget,
         claim: Claim,
         number: int,
+        session: TaskSession | None = None,
     ) -> None:
         from ratchet.airflow.attend import attend
         from ratchet.protocol import votes
         from ratchet.protocol.votes import NothingToDo
 
-        if self._is_killed:
-            raise AirflowException("the task was stopped")
-        log, prepare = get_logger(), _engine(target)
+        self._check_alive()
+        log, prepare = get_logger(), _engine(target, session)
         # Temporary credentials expire, and one task may process slices for hours.
         servers = connections.servers(spec)
         work = votes.take_try(ledger, spec, claim, number)
@@ -91,23 +115,25 @@ class ProcessOperator(PipelineOperator):
                 f"{work.token}: processing {counted(sum(map(len, work.ranges)), 'offset')} on Spark connection "
                 f"{target.connection}{attempt}: {', '.join(map(str, work.ranges))}"
             )
-            self._job = prepare(target, spec, work, ledger, servers, context)
+            job = prepare(target, spec, work, ledger, servers, context)
+            self._jobs.append(job)
             try:
-                log.info(attend(self._job, ledger, claim, spec.lease_seconds))
+                self._check_alive()
+                log.info(attend(job, ledger, claim, spec.lease_seconds))
             finally:
-                self._job = None
+                self._jobs.remove(job)
 
     def on_kill(self) -> None:
         """Stop the job: the Connect operation by its tag, a submitted one as the provider does it."""
         self._is_killed = True
-        if self._job is not None:
-            self._job.stop()
+        for job in list(self._jobs):
+            job.stop()
 
 
-def _engine(target: SparkTarget):
+def _engine(target: SparkTarget, session: TaskSession | None = None):
     """How a job for this target is made; SettingsError, before anything starts, if the target is not fit."""
     if target.connect:
-        return _connect
+        return partial(_connect, session=session)
     from ratchet.airflow.submit import check
 
     check(target)
@@ -115,11 +141,17 @@ def _engine(target: SparkTarget):
 
 
 def _connect(
-    target: SparkTarget, spec: Pipeline, work: SliceWork, ledger: Ledger, servers: Servers, context: Any
+    target: SparkTarget,
+    spec: Pipeline,
+    work: SliceWork,
+    ledger: Ledger,
+    servers: Servers,
+    context: Any,
+    session: TaskSession | None,
 ) -> Job:
     from ratchet.airflow.connect import ConnectJob
 
-    return ConnectJob(target.url, spec, work, ledger, servers)
+    return ConnectJob(target.url, spec, work, ledger, servers, session)
 
 
 def _submit(

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 INTERVAL_SECONDS = 30.0
 
 
-@dataclass
+@dataclass(eq=False)
 class _Activity:
     description: str
     detail: str | None = None
@@ -32,19 +32,23 @@ class _Activity:
 
 
 _activities: ContextVar[list[_Activity] | None] = ContextVar("activities", default=None)
-"""The open `log_progress` blocks, outermost first."""
+"""The open `log_progress` blocks, outermost first. Threads share the list."""
+_current: ContextVar[_Activity | None] = ContextVar("activity", default=None)
+"""The innermost block of this thread."""
 
 
 @contextmanager
 def log_progress(description: str) -> Iterator[None]:
     """Log "Still <description>" at intervals while the block runs. If blocks are nested, only the innermost logs."""
     activity = _Activity(description)
+    outer = _current.set(activity)
     if stack := _activities.get():
         stack.append(activity)
         try:
             yield
         finally:
-            stack.pop()
+            stack.remove(activity)
+            _current.reset(outer)
         return
     stack, finished = [activity], Event()
     # A thread, because the task may be blocked in a single call to a server.
@@ -55,14 +59,15 @@ def log_progress(description: str) -> Iterator[None]:
         yield
     finally:
         _activities.reset(token)
+        _current.reset(outer)
         finished.set()
         thread.join()
 
 
 def set_detail(detail: str | None) -> None:
     """Set the text that follows the description of the innermost `log_progress` block, if there is one."""
-    if stack := _activities.get():
-        stack[-1].detail = detail
+    if activity := _current.get():
+        activity.detail = detail
 
 
 def report_spark_tasks(

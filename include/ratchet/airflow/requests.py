@@ -7,32 +7,39 @@ from functools import partial
 from time import monotonic
 from typing import Any
 
+from airflow.sdk import BaseOperator
 from airflow.sdk.exceptions import AirflowFailException, TaskDeferred
 
 from ratchet.airflow import connections, halted
 from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.begin import runner_of
+from ratchet.airflow.connections import SparkTarget
+from ratchet.airflow.factory import DEFAULT_POOL
 from ratchet.airflow.outlets import add_asset_events
 from ratchet.airflow.progress import log_progress, set_detail
 from ratchet.airflow.run import run_of, withheld
 from ratchet.airflow.run_launcher import waiting_slices
+from ratchet.airflow.slices import SliceExecutor
 from ratchet.airflow.summary import summarize
 from ratchet.airflow.trigger import ClaimTrigger
 from ratchet.errors import WORTH_ANOTHER_TRY, RatchetError
 from ratchet.ledger import requests
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import Request
-from ratchet.ledger.work import Claim, clause
-from ratchet.logs import about, get_logger
+from ratchet.ledger.work import clause
+from ratchet.logs import get_logger
 from ratchet.operate.effects import effects_of_commits
+from ratchet.operate.runs.lookahead import Lookahead
 from ratchet.operate.runs.outcome import finish, own_commits
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.spec.pipeline import Pipeline
+from ratchet.transforms.kinds import Kind, kind_of
 
 RECHECK_SECONDS = 60
 SLOT_SECONDS = 30
 """After this long, a task gives up its worker slot between transactions if other slices are waiting."""
+_SLOT_CHECK_SECONDS = 2
 
 
 def request_of(context: Any, ledger: Ledger, spec: Pipeline) -> Request | None:
@@ -40,24 +47,49 @@ def request_of(context: Any, ledger: Ledger, spec: Pipeline) -> Request | None:
         return requests.of_run(conn, spec.name, run_of(context))
 
 
+def concurrent_slices(task: BaseOperator, spec: Pipeline, target: SparkTarget) -> int:
+    """Return how many slices the task may process at once."""
+    # Each submitted job needs a JVM on this worker, and a DataFrame transform need not be thread-safe.
+    if not target.connect or _uses_frames(spec):
+        return 1
+    # The slots of a dedicated pool count slices.
+    if task.pool != DEFAULT_POOL:
+        return 1
+    return min(spec.max_in_flight, task.dag.max_active_tasks)
+
+
+def _uses_frames(spec: Pipeline) -> bool:
+    try:
+        return kind_of(spec) is Kind.FRAMES
+    except RatchetError:
+        # The first job meets the same error, and records it in the ledger.
+        return True
+
+
 def work(
-    context: Any, ledger: Ledger, spec: Pipeline, process_slice: Callable[[Claim, int], None]
+    context: Any, ledger: Ledger, spec: Pipeline, executor: SliceExecutor, check_alive: Callable[[], None]
 ) -> ClaimTrigger | None:
     """Do as much of the request as possible, and return the trigger to defer on if another run holds the rest."""
     from ratchet.source.kafka import Kafka
 
-    log, started, attempt = get_logger(), monotonic(), context["ti"].try_number
+    log, attempt = get_logger(), context["ti"].try_number
+    next_check, is_wanted = monotonic() + SLOT_SECONDS, False
+
+    def is_slot_wanted() -> bool:
+        nonlocal next_check, is_wanted
+        if monotonic() > next_check:
+            next_check, is_wanted = monotonic() + _SLOT_CHECK_SECONDS, bool(waiting_slices(spec.name))
+        return is_wanted
 
     def process(begun: Begun) -> None:
-        with about(begun.claim):
-            log.info(begun.message)
-            for part in begun.slices:
-                process_slice(begun.claim, part.number)
+        set_detail(None)
+        executor.process(begun)
+        check_alive()
         set_detail(f"committing and delivering {begun.claim}")
 
     def share_slot() -> None:
         set_detail(None)
-        if monotonic() - started > SLOT_SECONDS and waiting_slices(spec.name):
+        if is_slot_wanted():
             log.info("Other tasks are waiting for a worker slot, so this task continues after them.")
             # There is no transaction 0, so the trigger fires at once.
             raise TaskDeferred(trigger=ClaimTrigger(spec.ledger, spec.name, 0, 0, 0, 1), method_name="execute")
@@ -66,7 +98,8 @@ def work(
     try:
         with withheld(spec), Kafka(kafka) as brokers:
             runner = runner_of(context, ledger, spec, brokers, kafka)
-            blocker = runner.work(process, connections.opener(spec), attempt, share_slot)
+            lookahead = Lookahead(executor.start, lambda: not (executor.has_failed or is_slot_wanted()))
+            blocker = runner.work(process, connections.opener(spec), attempt, share_slot, lookahead)
     except RatchetError as error:
         will_retry = isinstance(error, WORTH_ANOTHER_TRY) and attempt <= context["ti"].max_tries
         request = None if will_retry else request_of(context, ledger, spec)
