@@ -27,7 +27,7 @@ from benchmarks.end_to_end.checks import WrongOutput, check_table
 from benchmarks.end_to_end.cpu import MACHINE, CpuMeter
 from benchmarks.latency import Runs
 from benchmarks.replay.history import commit_totals
-from benchmarks.replay.specs import JOBS, TRANSFORM, versioned_spec
+from benchmarks.replay.specs import IMPORTS, JOBS, TRANSFORM, versioned_spec
 from benchmarks.table import checkpoint
 from ratchet import Accumulate, Pipeline
 from ratchet.dev.stack import CHECKOUT, Stack
@@ -65,7 +65,12 @@ class Deployment:
         (_PROJECT / JOBS / "__init__.py").touch()
         self._pipelines: list[DeployedPipeline] = []
 
-    def add(self, name: str, sink: str, backlog: Backlog, *, keeps_records: bool = False) -> DeployedPipeline:
+    def add(
+        self, name: str, sink: str, backlog: Backlog, *, keeps_records: bool = False, replays: int = 1
+    ) -> DeployedPipeline:
+        # Editing this file later would restart Spark's workers for the replays, whereas the loads find them warm.
+        transforms = (TRANSFORM.format(name=name, version=version + 1) for version in range(replays))
+        (_PROJECT / JOBS / f"{name}.py").write_text(IMPORTS + "".join(transforms))
         arguments = name, sink, backlog.topic, COLUMNS, keeps_records
         pipeline = DeployedPipeline(self, arguments, versioned_spec(*arguments, 0), backlog)
         pipeline.deploy(0)
@@ -105,7 +110,6 @@ class DeployedPipeline:
 
     def deploy(self, version: int) -> None:
         self.version, name = version, self.spec.name
-        (_PROJECT / JOBS / f"{name}.py").write_text(TRANSFORM.format(name=name, version=version))
         call = f"versioned_spec{(*self.arguments, version)!r}"
         module = _PROJECT / self.deployment.env["RATCHET_PIPELINES"] / f"{name}.py"
         module.write_text(f"from {versioned_spec.__module__} import versioned_spec\n\nPIPELINE = {call}\n")

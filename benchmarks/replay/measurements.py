@@ -33,7 +33,9 @@ def against_load(deployment: Deployment, name: str, records: int, runs: int) -> 
 
 def small(deployment: Deployment, transactions: int, runs: int) -> Measure:
     """Replay many small transactions of an Append with `ratchet replay`."""
-    pipeline = deployment.add("small", "append", Backlog({}, transactions * SMALL_RECORDS, max_records=SMALL_RECORDS))
+    pipeline = deployment.add(
+        "small", "append", Backlog({}, transactions * SMALL_RECORDS, max_records=SMALL_RECORDS), replays=runs
+    )
 
     def measure() -> dict[str, float]:
         pipeline.load_without_airflow()

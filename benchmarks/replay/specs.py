@@ -6,11 +6,9 @@ from benchmarks.end_to_end.specs import build_spec
 from ratchet import Pipeline
 
 JOBS = "bench_jobs"
-TRANSFORM = """import pyarrow as pa
-import pyarrow.compute as pc
-
-
-def transform(records: pa.Table) -> dict[str, pa.Table]:
+IMPORTS = "import pyarrow as pa\nimport pyarrow.compute as pc\n"
+TRANSFORM = """
+def add_{version}(records: pa.Table) -> dict[str, pa.Table]:
     scores = pc.add(records["score"], pa.scalar({version}, pa.int32()))
     return {{"{name}_rows": records.set_column(records.column_names.index("score"), "score", scores)}}
 """
@@ -18,7 +16,7 @@ def transform(records: pa.Table) -> dict[str, pa.Table]:
 
 def versioned_spec(name: str, sink: str, topic: str, columns: str, keeps_records: bool, version: int) -> Pipeline:
     """Return a pipeline with default sizes that adds `version` to every score. Version 0 has no transform."""
-    changes = {"schedule": "@daily", "transform": f"{JOBS}.{name}:transform" if version else None}
+    changes = {"schedule": "@daily", "transform": f"{JOBS}.{name}:add_{version}" if version else None}
     if keeps_records:
         changes["keep_records"] = "forever"
     return build_spec(name, sink, topic, columns, "").model_copy(update=changes)
