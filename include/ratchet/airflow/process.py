@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing, nullcontext
 from functools import partial
+from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from airflow.sdk.exceptions import AirflowException
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from ratchet.spark.servers import Servers
     from ratchet.spark.task_session import TaskSession
 
+_SERVERS_SECONDS = 5
 SLICE_NAME = "{{ task.item.get('of', '?') }}: {{ task.item['name'] }}"
 """What the grid shows for each mapped task, with its transaction: `12: flights-0 [120,240)`."""
 
@@ -43,6 +45,7 @@ class ProcessOperator(PipelineOperator):
         super().__init__(pipeline=pipeline, **kwargs)
         self.item = item
         self._jobs: list[Job] = []
+        self._servers: tuple[float, Servers] | None = None
         self._is_killed = False
 
     def execute(self, context: Any, event: dict[str, Any] | None = None) -> None:
@@ -104,7 +107,9 @@ class ProcessOperator(PipelineOperator):
         self._check_alive()
         log, prepare = get_logger(), _engine(target, session)
         # Temporary credentials expire, and one task may process slices for hours.
-        servers = connections.servers(spec)
+        if self._servers is None or monotonic() - self._servers[0] > _SERVERS_SECONDS:
+            self._servers = monotonic(), connections.servers(spec)
+        servers = self._servers[1]
         work = votes.take_try(ledger, spec, claim, number)
         if isinstance(work, NothingToDo):
             log.info(work.message)

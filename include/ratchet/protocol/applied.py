@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from functools import partial
+from functools import lru_cache, partial
 from itertools import groupby
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Row, func, select
+from sqlalchemy import ColumnElement, Connection, Row, Select, bindparam, func, select
 
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import slices, transactions
@@ -26,10 +26,15 @@ _FETCH_ROWS = 2_000
 
 def newest_applied(conn: Connection, pipeline: str, txid: int) -> int | None:
     """Return the revision whose deltas the sinks hold, or None if nothing of the transaction was applied."""
-    query = select(func.max(transactions.c.revision)).where(
-        transactions.c.pipeline == pipeline, transactions.c.txid == txid, transactions.c.state == State.COMMITTED
+    return conn.execute(_newest_applied(pipeline), {"txid": txid}).scalar_one()
+
+
+@lru_cache(maxsize=256)
+def _newest_applied(pipeline: str) -> Select[Any]:
+    c = transactions.c
+    return select(func.max(c.revision)).where(
+        c.pipeline == pipeline, c.txid == bindparam("txid"), c.state == State.COMMITTED
     )
-    return conn.execute(query).scalar_one()
 
 
 def newest_whole(conn: Connection, pipeline: str, txid: int, *states: State) -> Transaction | None:

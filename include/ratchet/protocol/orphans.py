@@ -6,10 +6,12 @@ passes their txid. The writer registrations show whether there are any without a
 
 from __future__ import annotations
 
+from functools import lru_cache
 from itertools import groupby
+from typing import Any
 
 from psycopg.errors import UndefinedTable
-from sqlalchemy import Connection, exists, select, text
+from sqlalchemy import Connection, Select, exists, select, text
 from sqlalchemy.exc import OperationalError, ProgrammingError
 
 from ratchet.ledger import kept, writers
@@ -56,7 +58,12 @@ def of_transaction(conn: Connection, row: Transaction) -> OrphanedWriters:
 
 def of_finished_epochs(conn: Connection, pipeline: str) -> OrphanedWriters:
     """Return the writers of epochs that were aborted, superseded, voided or committed without them."""
-    result = conn.execute(
+    return tuple(WriterRow.all(conn.execute(_finished_writers(pipeline))))
+
+
+@lru_cache(maxsize=256)
+def _finished_writers(pipeline: str) -> Select[Any]:
+    return (
         select(table)
         .join(
             transactions,
@@ -71,7 +78,6 @@ def of_finished_epochs(conn: Connection, pipeline: str) -> OrphanedWriters:
         )
         .order_by(table.c.txid, table.c.writer)
     )
-    return tuple(WriterRow.all(result))
 
 
 def clear(ledger: Ledger, row: Transaction) -> None:

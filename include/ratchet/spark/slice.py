@@ -13,7 +13,7 @@ from functools import reduce
 import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
 
-from ratchet.errors import IncompleteRead, RecordsLost, TopicChanged, UnknownTopic
+from ratchet.errors import IncompleteRead, RatchetError, RecordsLost, TopicChanged, UnknownTopic
 from ratchet.formats.missing import nearest
 from ratchet.ledger import iam
 from ratchet.ledger.connection import Ledger
@@ -84,9 +84,14 @@ def run_slice(
     clock, reading = _Clock(), work
     with _kafka([work], servers, clients) as client:
         # Step 1
+        # Step 4 decides. This look only saves a futile job, which for a small replay costs little more than the look.
+        is_brief = bool(clients and work.was_committed) and sum(map(len, work.ranges)) < MEASURE_FROM
+        is_brief = is_brief and _instead(spec, work, servers) is None
         with clock.step("start"):
-            _check_topic(spec, work, client)
+            if not is_brief:
+                _check_topic(spec, work, client)
         with (
+            _checking_on_error(spec, work, client) if is_brief else nullcontext(),
             provided(spec, servers.endpoints),
             explained(_where(spec, work), _transform(spec), lambda: _check_topic(spec, work, client), spec.private),
         ):
@@ -225,6 +230,16 @@ def _kafka(
     """Open a client only if a slice reads Kafka."""
     opening = clients.borrow if clients else Kafka
     return opening(servers.kafka) if any(work.reads_kafka for work in works) else nullcontext()
+
+
+@contextmanager
+def _checking_on_error(spec: Pipeline, work: SliceWork, client: Kafka | None) -> Iterator[None]:
+    """If the block fails, report any problem with the topic instead."""
+    try:
+        yield
+    except RatchetError:
+        _check_topic(spec, work, client)
+        raise
 
 
 def _is_to_be_read(work: SliceWork) -> bool:
