@@ -51,6 +51,7 @@ def init(tmp_path, monkeypatch):
         output = CliRunner().invoke(cli.app, ["init", "t", "--yes", *options], catch_exceptions=False).output
         file = layout.specs / "t.py"
         spec = runpy.run_path(str(file))["PIPELINE"]
+        assert spec.keep_records.days == 400
         opened = Envelope(spec.source, endpoints={"r": registry}, deletions=spec.deletion_columns).open(sample)
         types = {column.name: str(column.type) for column in spec.source.columns}
         rows = opened.rows.select(list(types)).to_pylist()

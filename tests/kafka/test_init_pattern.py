@@ -59,6 +59,7 @@ def test_writes_routes_and_prints_later_ones(init, client, kafka_properties):
     assert (folder / "shop.py").read_text() == written
     namespace = {}
     exec(written.replace("routes=[", "routes=[" + result.stdout.partition("\n")[2]), namespace)  # noqa: S102
+    assert namespace["PIPELINE"].keep_records.days == 400
     assert run(namespace["PIPELINE"], [later])["shop.order_lines_2"] == expected["shop.order_lines"]
 
 

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from threading import Event
 from uuid import uuid4
 
@@ -51,6 +52,15 @@ def test_a_run_that_stopped_on_the_way_is_completed_without_doubles(kafka_proper
     assert sum(counted) == len(planes) - sum(done.values())
     publish(kafka_properties, planes, make_topic(client, planes), 0, Event(), counted.append)
     assert held(kafka_properties, planes) == Counter(message[:4] for message in planes.messages({}))
+
+
+def test_records_keep_their_timestamps(kafka_properties, client, planes):
+    at = datetime(2013, 3, 1, tzinfo=UTC)
+    dated = replace(planes, records=planes.records.assign(scheduled=at))
+    publish(kafka_properties, dated, make_topic(client, dated), 0, Event(), lambda _: None)
+    offsets = client.offsets(dated.topic)
+    assert client.offsets_at(offsets, [0, 1], at) == offsets.beginning
+    assert client.offsets_at(offsets, [0, 1], at + timedelta(seconds=1)) == dated.ends
 
 
 def test_records_of_somebody_else_are_noticed(kafka_properties, client, planes):

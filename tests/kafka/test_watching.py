@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import timedelta
 from functools import partial
 from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
+from kafka import KafkaProducer
 from sqlalchemy import text
 from structlog.testing import capture_logs
 
@@ -25,6 +26,7 @@ from ratchet.operate.pauses import pause_at, resume
 from ratchet.protocol.arrivals import MIN_BACKOFF_SECONDS
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skipped
+from ratchet.protocol.claims import settle
 from ratchet.source.kafka import Kafka
 from tests.kafka.driven import Driven, send
 from tests.ledger.staging import always_active
@@ -328,3 +330,22 @@ def test_a_server_that_is_lost_is_said_once_and_the_watch_goes_on_when_it_is_the
     said = [line["event"] for line in lines]
     assert sum("cannot watch 1 pipeline, retrying: " in line for line in said) == 1
     assert sum("the servers are reachable again" in line for line in said) == 1
+
+
+@pytest.mark.all
+def test_cut_backlog_is_left_to_its_run(rig: Rig):
+    spec, run = rig.pipeline("cut", keep_records="forever"), Run("cut", "first")
+    with closing(KafkaProducer(bootstrap_servers=rig.properties["bootstrap.servers"])) as producer:
+        for days in 2, 0:
+            producer.send(spec.source.name, b"{}", timestamp_ms=int(time.time() - days * 86_400) * 1000).get(30)
+    offsets = partial(rig.client.offsets, spec.source)
+    begin(rig.ledger, spec, run, offsets, always_active, offsets_at=rig.client.offsets_at)
+
+    async def scenario() -> None:
+        with ended(await rig.watched(spec)):
+            await rig.looks()
+            assert rig.fired == {}
+            settle(rig.ledger, spec, run, succeeded=False, reason="a test")
+            await rig.until("another run is requested", lambda: rig.fired)
+
+    asyncio.run(scenario())

@@ -254,6 +254,7 @@ class _Poller:
 
     def _confirmed_reason(self, watch: _Watch, now: float, *, is_busy: bool) -> str | None:
         """Repeat the check as the begin task would. A planning error also starts a run, which reports it."""
+        from ratchet.protocol.backlog import reserved
         from ratchet.protocol.follow_up_runs import arrived_records
 
         brokers, ledger = self._connected()
@@ -271,7 +272,9 @@ class _Poller:
             watch.warn_once(str(error))
             return f"pending records cannot be planned: {error}"
         watch.warn_once(None)
-        if pending is None:
+        # A run that is loading a cut backlog goes through its days faster alone.
+        taken = reserved(ledger, settings.pipeline, lambda *_: True) if pending and is_busy else 0
+        if pending is None or (taken and pending.records - taken < settings.large_backlog):
             watch.arrived.postpone(now)
             return None
         return watch.arrived.why(now, pending.records, is_busy=is_busy)

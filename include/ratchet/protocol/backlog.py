@@ -117,17 +117,15 @@ def request_rest(
     requests.store(conn, replace(request, unplanned=ends, period_end=interval_end))
 
 
-def reserved(ledger: Ledger, spec: Pipeline, is_active: IsActive) -> int:
+def reserved(ledger: Ledger, pipeline: str, is_active: IsActive) -> int:
     """Count the unplanned offsets that an active run is going to load itself."""
-    if not is_cut(spec):
-        return 0
     c = schema.requests.c
-    query = select(c.run_id, c.unplanned).where(c.pipeline == spec.name, c.kind == "load", c.ended_at.is_(None))
+    query = select(c.run_id, c.unplanned).where(c.pipeline == pipeline, c.kind == "load", c.ended_at.is_(None))
     with ledger.snapshot() as conn:
         loads = conn.execute(query.where(c.unplanned.is_not(None))).all()
-        previous = course_of(conn, line).previous if loads and (line := read_line(conn, spec.name)) else {}
+        previous = course_of(conn, line).previous if loads and (line := read_line(conn, pipeline)) else {}
     counts = {run: sum(max(0, end - previous.get(int(p), end)) for p, end in ends.items()) for run, ends in loads}
-    return max((count for run, count in counts.items() if count and is_active(spec.name, run)), default=0)
+    return max((count for run, count in counts.items() if count and is_active(pipeline, run)), default=0)
 
 
 def planning_position(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> tuple[Course, StartingOffsets | None]:

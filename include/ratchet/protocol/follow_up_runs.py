@@ -15,7 +15,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_unfinished, read_line
 from ratchet.ledger.work import counted, name_of
 from ratchet.protocol import due, halts, offline, replays
-from ratchet.protocol.backlog import reserved
+from ratchet.protocol.backlog import is_cut, reserved
 from ratchet.protocol.begin import KafkaOffsets
 from ratchet.protocol.claims import IsActive, abandoned, unclaimed
 from ratchet.protocol.offsets import topics
@@ -85,7 +85,7 @@ def wants_another_run(
                 entry = replays.next_due(conn, spec.name)
                 if entry is None or not offline.is_kept(conn, spec.name, entry.txid):
                     raise
-    if isinstance(reason, WaitingRecords) and reason.records <= reserved(ledger, spec, is_active):
+    if isinstance(reason, WaitingRecords) and is_cut(spec) and reason.records <= reserved(ledger, spec.name, is_active):
         reason = None
     return reason or asked_revision(ledger, spec)
 
