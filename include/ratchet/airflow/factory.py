@@ -12,7 +12,7 @@ from ratchet.airflow import arguments
 from ratchet.airflow.begin import BeginOperator
 from ratchet.airflow.commit import CommitOperator
 from ratchet.airflow.process import SLICE_NAME, ProcessOperator
-from ratchet.airflow.run import START
+from ratchet.airflow.run import DEFAULT_POOL, START
 from ratchet.airflow.run_launcher import BEGIN, PROCESS
 from ratchet.airflow.settle import SettleOperator
 from ratchet.ledger.topics import titled
@@ -21,8 +21,6 @@ from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.sql import Sql
 
-DEFAULT_POOL = "default_pool"
-"""Airflow's own, which every installation has."""
 PROCESS_POOL = "RATCHET_PROCESS_POOL"
 """Names the pool of the process tasks, whose slots bound how many slices are worked on at once, over all pipelines.
 

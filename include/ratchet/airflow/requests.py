@@ -14,10 +14,9 @@ from ratchet.airflow import connections, halted
 from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.begin import runner_of
 from ratchet.airflow.connections import SparkTarget
-from ratchet.airflow.factory import DEFAULT_POOL
 from ratchet.airflow.outlets import add_asset_events
 from ratchet.airflow.progress import log_progress, set_detail
-from ratchet.airflow.run import run_of, withheld
+from ratchet.airflow.run import DEFAULT_POOL, run_of, withheld
 from ratchet.airflow.run_launcher import waiting_slices
 from ratchet.airflow.slices import SliceExecutor
 from ratchet.airflow.summary import summarize

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from ratchet.protocol.claims import IsActive
     from ratchet.spec.pipeline import Pipeline
 
+DEFAULT_POOL = "default_pool"
+"""Airflow's own, which every installation has."""
 START = datetime(2025, 1, 1, tzinfo=UTC)
 """Where a DAG starts: fixed, as Airflow asks for a date; with catchup off it means nothing."""
 _INACTIVE = ("success", "failed", "queued")

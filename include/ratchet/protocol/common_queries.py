@@ -43,7 +43,6 @@ def common_queries(spec: Pipeline) -> list[Callable[[Connection], object]]:
         lambda conn: prepare.prepare_if_complete(conn, spec, row),
         lambda conn: replays.next_due(conn, name),
         lambda conn: requests.of_run(conn, name, run),
-        lambda conn: steps.behind(conn, line),
         lambda conn: steps.destinations_of(conn, name),
         lambda conn: steps.record(conn, row),
         lambda conn: time_ranges.store_from_votes(conn, row),
