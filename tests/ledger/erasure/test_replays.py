@@ -101,14 +101,17 @@ def test_every_sink_and_destination(open_box):
 
 
 @pytest.mark.all
-def test_long_history_of_one_key(open_box):
+def test_cached_subtotals(open_box, monkeypatch):
+    for name in ("FANOUT", "MIN_ROWS", "MIN_HEAD"):
+        monkeypatch.setattr(f"ratchet.sinks.subtotals.{name}", 2)
     box = open_box(spec_of(TOTALS))
-    for number in range(20):
-        box.commit([order(number, BOB), order(number, ALICE)][: 2 if number in (1, 2, 10) else 1])
-    box.replay(2)
+    for number in range(6):
+        box.commit([order(number, BOB), order(number, ALICE)])
+    box.replay(6)
+    assert box.query('select 1 from ratchet_delta."public.totals" where _txid > 6 and customer = %s', [ALICE])
     box.erase_records(customer=ALICE)
     box.commit()
-    assert not box.tables_with(ALICE) and box.query("select amount_sum from totals") == [{"amount_sum": 20}]
+    assert not box.tables_with(ALICE) and box.query("select amount_sum from totals") == [{"amount_sum": 6}]
 
 
 @pytest.mark.all

@@ -1,5 +1,9 @@
 """`ratchet erase NAME kept_records`: remove matching kept records, and queue the replays that update the sinks."""
 
+# PyArrow has no type annotations.
+# pyright: reportUnknownMemberType=false, reportUnknownParameterType=false, reportUnknownLambdaType=false
+# pyright: reportUnknownArgumentType=false, reportUnknownVariableType=false
+
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
@@ -7,7 +11,7 @@ from dataclasses import replace
 from types import MappingProxyType
 
 import numpy as np
-import pyarrow as pa
+import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]
 from sqlalchemy import Connection, func
 
 from ratchet.errors import IllegalMove, NotRevisable, SettingsError

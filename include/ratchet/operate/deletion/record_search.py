@@ -1,5 +1,9 @@
 """Finds the kept records that an erasure removes. Memory holds one chunk, and the positions and keys of the matches."""
 
+# PyArrow has no type annotations.
+# pyright: reportUnknownMemberType=false, reportUnknownParameterType=false, reportUnknownLambdaType=false
+# pyright: reportUnknownArgumentType=false, reportUnknownVariableType=false
+
 from __future__ import annotations
 
 from collections import Counter, defaultdict
@@ -7,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-import pyarrow as pa
+import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]
 import pyarrow.compute as pc
 from sqlalchemy import BigInteger, Connection, func, literal, select, tuple_
 from sqlalchemy.dialects.postgresql import ARRAY
@@ -157,7 +161,7 @@ class Search:
             for same_key in same_keys(match, row, sink.key_names):
                 query = select(*at, match.c._deleted, *row_at).where(is_relevant, tuple_(*at).in_(matches))
                 query = query.where(same_key, is_earlier, ~row.c._deleted)
-                for pair in conn.execute(query, execution_options={"yield_per": 10_000}):
+                for pair in map(list, conn.execute(query, execution_options={"yield_per": 10_000})):
                     yield Location(*pair[:3]), pair[3], Location(*pair[4:])
 
     def _match(self, chunk: _Chunk) -> None:
