@@ -178,7 +178,7 @@ def test_only_merged_sinks_ban_replays(open_shop, tmp_path):
     shop.box.clean()
     shop.run(STALE)
     shop.box.commit()
-    assert shop.box.ids("other") == ids_in(other.to) == [1, 2, 3] and shop.box.verify() == []
+    assert shop.box.ids("other") == ids_in(*other.to) == [1, 2, 3] and shop.box.verify() == []
     shop.box.deploy(spec_of(PLAIN, other, TOTALS))
     with pytest.raises(NotRevisable, match="were compacted"):
         shop.box.replay(2)
