@@ -11,7 +11,6 @@ from time import monotonic
 import psycopg
 import pytest
 
-from benchmarks.past import grow
 from ratchet import Accumulate, Append, DeltaLake
 from ratchet.dev.stack import CHECKOUT
 from ratchet.errors import IllegalMove, KeptRecordsDamaged, NotRevisable
@@ -269,7 +268,17 @@ def test_status_uses_event_time(sandbox):
 def test_status_of_a_long_history(sandbox, keep_records):
     box = sandbox(PLAIN, TOTALS, keep_records=keep_records)
     box.commit([{"id": 1}])
-    grow(as_superuser(box.url), "shop", 100_000)
+    with psycopg.connect(as_superuser(box.url)) as conn:
+        conn.execute("""
+            set session_replication_role = replica;
+            insert into ratchet.transactions select new.* from ratchet.transactions t, generate_series(2, 100000) n,
+                jsonb_populate_record(t, jsonb_build_object('txid', n)) new;
+            insert into ratchet.ranges (pipeline, txid, source, partition, from_offset, until_offset)
+                select 'shop', n, 1, 0, n - 1, n from generate_series(2, 100000) n;
+            insert into ratchet.time_ranges select 'shop', generate_series(2, 100000), now(), now();
+            update ratchet.pipelines set last_txid = 100000;
+            update ratchet.heads set txid = 100000;
+        """)
     if keep_records:
         box.query("insert into ratchet.kept_manifests select 'shop', generate_series(2, 100000), '{}', 1, 9, 0")
     box.query("analyze")
@@ -279,5 +288,4 @@ def test_status_of_a_long_history(sandbox, keep_records):
             started = monotonic()
             window = replay_window(conn, box.spec, lambda _: offsets)
             seconds.append(monotonic() - started)
-    print("SECONDS", seconds)
     assert window.parts[0].txids == ((1 if keep_records else 61_235, 100_000),) and min(seconds) < 0.5
