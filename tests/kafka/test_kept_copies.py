@@ -61,7 +61,7 @@ class KafkaSandbox(OperatedSandbox):
                 for n in range(8):
                     key, headers = (b"k", b"", None)[n % 3], [("h", b"\xff")] * (n % 2)
                     record = encode(txid * 10 + n) if n else None, key, headers, n % 2, 10**12 + n
-                    producer.send(self.spec.source.names[n // 4], *record)
+                    producer.send(self.spec.source.names[-(n // 4)], *record)
                     self.produced.setdefault(txid, []).append(record)
                 producer.flush()
                 self.commit()
@@ -99,7 +99,8 @@ def _record(row):
 def open_box(postgres, client, kafka_properties, make_topic):
     def open_(reader="columnar", spec=None, value=None, **options):
         if spec is None:
-            topics = [make_topic(2) for _ in range(2)]
+            # The sandbox knows the registry subject of only one topic.
+            topics = make_topic(2) if value else [make_topic(2), make_topic(2)]
             source = Topic(topics, value=value or Json("id bigint"), reader=reader)
             sizes = {"max_records": 100, "slice_records": 5}
             spec = Pipeline(name="shop", source=source, sinks=SINKS, keep_deltas=timedelta(0), **sizes)
@@ -219,13 +220,12 @@ def test_copy_keeps_registry_schemas(open_box, tmp_path):
         box = open_box(value=Avro("id bigint", registry=CONNECTION), endpoints={CONNECTION: registry.endpoint})
         (schema_id,) = {registry.register(f"{topic}-value", schema) for topic in box.spec.source.names}
         box.load(1, lambda number: framed(schema_id, schema, {"id": number})).keep()
-        while box.copy(0):
-            pass
+        box.copy()
         box.query("update ratchet.kept_schemas set definition = '{}'")
         assert "kept schema" in box.verify()[0]
         prune_kept(box.ledger, box.spec, *AUDIT, only_damaged=True)
-        while box.copy(0):
-            pass
+        box.copy(0)
+        box.copy()
     box._fetch, box._endpoints = None, {CONNECTION: Endpoint(f"{box._endpoints[CONNECTION].url}/gone")}
     box.replay(1)
     assert box.ids("orders") == [*range(11, 18)] and box.verify() == []

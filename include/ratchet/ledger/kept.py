@@ -77,12 +77,17 @@ def manifests(conn: Connection, pipeline: str, first: int = 1, last: int | None 
 def totals(conn: Connection, pipelines: Sequence[str]) -> dict[str, Totals]:
     """Return the totals of the pipelines that have manifests. It reads no chunk, so the reader role may call it."""
     m = kept_manifests.c
-    sums = func.range_agg(func.int8range(m.txid, m.txid + 1)), func.sum(m.records), func.sum(m.bytes)
-    rows = conn.execute(select(m.pipeline, *sums).where(m.pipeline.in_(pipelines)).group_by(m.pipeline))
-    return {
-        name: Totals(Txids(tuple((each.lower, each.upper - 1) for each in ranges)), int(records), int(size))
-        for name, ranges, records, size in rows
-    }
+    sums = func.min(m.txid), func.max(m.txid), func.count(), func.sum(m.records), func.sum(m.bytes)
+    rows = conn.execute(select(m.pipeline, *sums).where(m.pipeline.in_(pipelines)).group_by(m.pipeline)).all()
+    result: dict[str, Totals] = {}
+    for name, first, last, count, records, size in rows:
+        txids = Txids.between(first, last)
+        # Merging ranges is slow on a long history, and is needed only if there are holes.
+        if count < len(txids):
+            ranges = select(func.range_agg(func.int8range(m.txid, m.txid + 1))).where(m.pipeline == name)
+            txids = Txids(tuple((each.lower, each.upper - 1) for each in conn.scalar(ranges) or ()))
+        result[name] = Totals(txids, int(records), int(size))
+    return result
 
 
 def insert_manifest(conn: Connection, new: Manifest) -> bool:

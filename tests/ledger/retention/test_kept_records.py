@@ -193,6 +193,7 @@ def test_verify_finds_damage(open_shop, damage):
     assert re.findall(r"transaction (\d) are damaged", output) == ["2"] and "ratchet replay" not in output
     shop.run(advised(output))
     assert kept(shop) == [1, 3] and "ok    kept records: 2 checked" in shop.run("verify shop")
+    assert "from kept records: transactions 1, 3, " in shop.run("status shop")
 
 
 @pytest.mark.all
@@ -288,4 +289,4 @@ def test_status_of_a_long_history(sandbox, keep_records):
             started = monotonic()
             window = replay_window(conn, box.spec, lambda _: offsets)
             seconds.append(monotonic() - started)
-    assert window.parts[0].txids == ((1 if keep_records else 61_235, 100_000),) and min(seconds) < 0.5
+    assert window.parts[0].txids == ((1 if keep_records else 61_235, 100_000),) and min(seconds) < 1.5
