@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import timedelta
+from typing import cast
 
+from ratchet.sinks.port import Sink
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -14,8 +16,8 @@ def replay_warnings(spec: Pipeline) -> list[str]:
 
 def _limits(spec: Pipeline) -> Iterator[str]:
     kept_for = spec.keep_records if isinstance(spec.keep_records, timedelta) else timedelta.max
-    for sink in spec.sinks:
-        if (keep := getattr(sink, "expires_after", None)) and keep < kept_for:
+    for sink in cast("list[Sink]", spec.sinks):
+        if (keep := sink.expires_after) and keep < kept_for:
             yield (
                 f"sink {sink.name!r} keeps its rows for {str(keep).removesuffix(', 0:00:00')}, which is shorter than "
                 "keep_records, and a transaction with expired rows cannot be replayed into any sink. Increase its "

@@ -1,5 +1,9 @@
 """Registry schemas for code that reads or copies kept records outside Spark."""
 
+# pyarrow has no type stubs.
+# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false, reportUnknownArgumentType=false
+# pyright: reportUnknownParameterType=false, reportMissingTypeStubs=false
+
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
