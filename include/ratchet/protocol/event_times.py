@@ -45,7 +45,7 @@ def _is_measured(column: EventColumn) -> ColumnElement[bool]:
 
 def vote_may_overlap(column: EventColumn, period: Period) -> ColumnElement[bool]:
     """Return whether a slice has voted for records that may be from the period."""
-    path = literal_column("'strict $.spans[*] ? (@[0] < $end && @[1] >= $start)'::jsonpath")
+    path: ColumnElement[str] = literal_column("'strict $.spans[*] ? (@[0] < $end && @[1] >= $start)'::jsonpath")
     limits = literal({"start": to_micros(period.start), "end": to_micros(period.end)}, JSONB)
     return (slices.c.records > 0) & (~_is_measured(column) | func.jsonb_path_exists(slices.c.event_times, path, limits))
 

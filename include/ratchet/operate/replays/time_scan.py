@@ -23,15 +23,13 @@ from ratchet.ledger.schema import slices, time_ranges, transactions
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import counted
-from ratchet.operate.replays.record_times import event_times_by_txid
 from ratchet.operate.replays.retained import Generation, Input, load_inputs
 from ratchet.operate.replays.schemas import endpoints_for
 from ratchet.protocol import event_times, offline
 from ratchet.protocol.time_ranges import has_range
-from ratchet.source.interval import stamps_of
 from ratchet.source.kafka import Kafka
-from ratchet.source.kept import reader as kept_reader
 from ratchet.source.range_times import Owners, Times, coalesce
+from ratchet.spark.record_times import kept_times, times_by_txid
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.endpoint import Endpoint
 
@@ -67,7 +65,7 @@ def scan(
         stored = offline.kept_among(conn, spec.name, txids)
         keeps_any = next(kept.manifests(conn, spec.name), None) is not None
     reading = f"{spec.name}: reading the {spec.time_label if spec.event_time else 'timestamps'} of"
-    connections = endpoints(spec) if spec.event_time else {}
+    connections: Mapping[str, Endpoint] = endpoints(spec) if spec.event_time else {}
     if stored:
         say(f"{reading} {counted(len(stored), 'transaction')} from kept records.")
         _Scan(ledger, spec, None, connections, say).run(sorted(stored))
@@ -189,11 +187,8 @@ class _Scan:
         with self._ledger.snapshot() as snapshot:
             if (manifest := kept.manifest(snapshot, spec.name, txid)) is None:
                 return None
-            batches = kept_reader.read(snapshot, manifest, missing.ranges)
-            if self._column is None:
-                return owners.times(stamps_of(batches))[txid]
             endpoints = endpoints_for(snapshot, spec, txid, self._endpoints)
-            return event_times_by_txid(spec, self._column, topics, endpoints, owners.split(batches))[txid]
+            return kept_times(snapshot, spec, topics, endpoints, owners, manifest)
 
     def _read(self, conn: Connection, kafka: Kafka, generation: Generation, batch: Sequence[Input]) -> dict[int, Times]:
         source, owners = self._spec.source, self._owners(conn, batch)
@@ -201,8 +196,8 @@ class _Scan:
         ranges = coalesce(r for each in batch for r in each.ranges)
         if self._column is None:
             return kafka.read_timestamps(ranges, origins, source.reader, owners.times)
-        decode = partial(event_times_by_txid, self._spec, self._column, topics, self._endpoints)
-        return kafka.read_records(ranges, origins, source.reader, lambda batches: decode(owners.split(batches)))
+        decode = partial(times_by_txid, self._spec, topics, self._endpoints, owners)
+        return kafka.read_records(ranges, origins, source.reader, decode)  # pyright: ignore[reportUnknownMemberType]: pyarrow is untyped
 
     def _is_complete(self, missing: Input, times: Times) -> bool:
         """Whether compaction cannot have removed any of the transaction's records."""

@@ -5,33 +5,47 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from typing import Any
 
 import pyarrow as pa
+from sqlalchemy import Connection
 
+from ratchet.ledger.manifest import Manifest
 from ratchet.ledger.topics import Topics
-from ratchet.source.range_times import Times
+from ratchet.source.interval import stamps_of
+from ratchet.source.kept import reader
+from ratchet.source.range_times import Owners, Times
 from ratchet.spark.event_times import event_spans
 from ratchet.spark.intake import Intake
 from ratchet.spark.servers import Servers
-from ratchet.spec.event_time import EventColumn
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.time_spans import merged
 
 
-def event_times_by_txid(
+def kept_times(
+    conn: Connection,
     spec: Pipeline,
-    column: EventColumn,
     topics: Topics,
     endpoints: Mapping[str, Endpoint],
-    batches: Iterable[tuple[int, pa.RecordBatch]],
+    owners: Owners,
+    manifest: Manifest,
+) -> Times:
+    """Return the times of one transaction's kept records."""
+    return times_by_txid(spec, topics, endpoints, owners, reader.read(conn, manifest))[manifest.txid]
+
+
+def times_by_txid(
+    spec: Pipeline, topics: Topics, endpoints: Mapping[str, Endpoint], owners: Owners, batches: Iterable[Any]
 ) -> defaultdict[int, Times]:
-    """Decode batches, each of which comes with its txid, and add up their event times."""
+    """Add up the event times of source batches, or their Kafka timestamps if the spec has no `event_time`."""
+    if (column := spec.event_column) is None:
+        return owners.times(stamps_of(batches))
     times, current = defaultdict[int, Times](Times), Times()
 
     def records() -> Iterator[pa.RecordBatch]:
         nonlocal current
-        for txid, batch in batches:
+        for txid, batch in owners.split(batches):
             current = times[txid]
             current.records += len(batch)
             yield batch
