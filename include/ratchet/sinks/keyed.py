@@ -519,8 +519,7 @@ class Keyed(Sink, frozen=True):
     def _put(self, conn: Connection, keys: Table, folded: Table) -> None:
         """Put what the keys fold to in place of the state; a key that folds to nothing is deleted."""
         into, names, rows = self.target, self.key_names, self.living(folded).subquery("new rows")
-        counts = (select(func.count()).select_from(each).scalar_subquery() for each in (keys, rows))
-        touched, living = conn.execute(select(*counts)).one()
+        touched, living = (conn.execute(select(func.count()).select_from(each)).scalar_one() for each in (keys, rows))
         bulk_merge.overwrite(conn, into, names, rows, living, is_plain=bulk_merge.is_supported(conn, into, folded))
         if living < touched:
             # EXCEPT takes a null for another, and hashes.

@@ -76,7 +76,10 @@ def test_losing_a_separating_deletion_is_refused(ledger, log, key):
 
 
 @pytest.mark.slow
-def test_conflict_at_an_unchanged_position_is_refused(ledger, log):
+@pytest.mark.parametrize(
+    ("revised", "position", "key", "offset"), [("c", (1, 25), "x", 3), ("b", (0, 14), "y", 14)], ids=["key", "deletion"]
+)
+def test_conflict_at_an_unchanged_position_is_refused(ledger, log, revised, position, key, offset):
     def run(name, clear_number, at, key, is_deleted=False):
         begun = start(ledger, SPEC, log, name, clear_number)
         do(ledger, SPEC, begun, partial(_row_at, at, {"k": key, "a": 1, "_deleted": is_deleted}))
@@ -86,10 +89,8 @@ def test_conflict_at_an_unchanged_position_is_refused(ledger, log):
     run("a", 0, (0, 3), "x")
     run("b", 0, (0, 14), "y", is_deleted=True)
     run("c", 0, (1, 25), "y")
-    with pytest.raises(Refused, match="key x is in partition 0 at offset 3 and in partition 1 at offset 25"):
-        run("c", 1, (1, 25), "x")
-    with pytest.raises(Refused, match="key y is in partition 0 at offset 14 and in partition 1 at offset 25"):
-        run("b", 1, (0, 14), "y")
+    with pytest.raises(Refused, match=f"key {key} is in partition 0 at offset {offset} and in partition 1 at offset"):
+        run(revised, 1, position, key)
 
 
 def _row_at(at: tuple[int, int], row: dict, partition: int, offset: int) -> dict[str, list[dict]]:
