@@ -46,7 +46,7 @@ class _Columns(Sequence[psycopg.Column]):
         return self._count
 
     def __getitem__(self, index: Any) -> Any:
-        return self._columns[index]
+        return cast(Any, self._columns[index])
 
     @cached_property
     def _columns(self) -> list[psycopg.Column]:
