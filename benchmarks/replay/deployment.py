@@ -217,7 +217,7 @@ class DeployedPipeline:
         counts, sums = np.bincount(expected.accounts), np.bincount(expected.accounts, expected.scores)
         totals = [(account(key), int(sums[key]), int(counts[key])) for key in np.flatnonzero(counts).tolist()]
         with psycopg.connect(self.stack.ledger_url) as conn:
-            query = sql.SQL("select account, score, n from {} order by 1").format(sql.Identifier(table))
+            query = sql.SQL("select account, score_sum, n from {} order by 1").format(sql.Identifier(table))
             if conn.execute(query).fetchall() != totals:
                 raise WrongOutput(f"{table} does not have the totals of version {self.version}.")
 
