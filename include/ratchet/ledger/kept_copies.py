@@ -7,7 +7,7 @@ are found through `Progress.partial`.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 
 import msgspec
 from sqlalchemy import Connection, func, select
@@ -60,6 +60,14 @@ def write(conn: Connection, progress: Progress) -> None:
 def discard_partial(conn: Connection, pipeline: str, partial: Partial | None) -> None:
     if partial:
         kept.discard(conn, pipeline, partial.txid, partial.contents.writers)
+
+
+def restart_partial(conn: Connection, pipeline: str) -> None:
+    """Delete any partial copy, so that only its transaction is read again."""
+    lock(conn, pipeline)
+    if progress := read(conn, pipeline):
+        discard_partial(conn, pipeline, progress.partial)
+        write(conn, replace(progress, partial=None))
 
 
 def reset(conn: Connection, pipeline: str) -> None:

@@ -90,11 +90,14 @@ def incomplete(conn: Connection, pipeline: str) -> list[Entry]:
     return [Entry(*row) for row in conn.execute(query)]
 
 
-def mark_replayed(conn: Connection, pipeline: str, txid: int) -> None:
-    """Record a full replay that has just been committed. The erasure has fenced every replay that began before it."""
+def mark_replayed(conn: Connection, pipeline: str, txid: int) -> bool:
+    """Record a full replay that has just been committed, and return whether it has applied an erasure.
+
+    The erasure has fenced every replay that began before it.
+    """
     step = select(pipelines.c.step).where(pipelines.c.pipeline == pipeline).scalar_subquery()
     statement = table.update().where(_c.pipeline == pipeline, _c.txid == txid, _IS_UNREPLAYED)
-    conn.execute(statement.values(replay_step=step, completed_at=None))
+    return conn.execute(statement.values(replay_step=step, completed_at=None)).rowcount > 0
 
 
 def abandon(conn: Connection, pipeline: str, txid: int) -> None:

@@ -52,6 +52,7 @@ _DUE = text("""
         where t.pipeline = p.pipeline and t.txid = h.txid + 1 and t.revision = 0 and t.state = 'VOIDED'
     )
     or exists (select from ratchet.replays r where r.pipeline = p.pipeline and r.given_up is null)
+    or exists (select from ratchet.record_erasures e where e.pipeline = p.pipeline and e.completed_at is null)
     or exists (select from ratchet.stages s where s.pipeline = p.pipeline)
     or exists (
         select from ratchet.destinations d

@@ -503,9 +503,10 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         cutoffs.record_commit(conn, spec, line, now, original)
     if not repaired and now.releases is None:
         sink_gaps.record_replay(conn, spec, line, now)
-        record_erasures.mark_replayed(conn, spec.name, row.txid)
+        if record_erasures.mark_replayed(conn, spec.name, row.txid):
+            sink_gaps.record_missed(conn, spec, line, now)
     if now.releases is not None:
-        sink_gaps.record_release(conn, spec, line, now)
+        sink_gaps.record_missed(conn, spec, line, now)
     notify(conn, spec.name)
     how = "replacing the previous result" if row.releases is None else f"with {row.records:,} released dead letters"
     how = f"as a repair of {', '.join(repaired)} only" if repaired else how

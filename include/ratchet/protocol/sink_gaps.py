@@ -90,11 +90,11 @@ def record_replay(conn: Connection, spec: Pipeline, line: Line, row: Transaction
             gaps.fill(conn, _as_partial(spec, gap), Txids.of([row.txid]))
 
 
-def record_release(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> None:
-    """Record that removed sinks lack the released rows, which becomes a gap if they are declared again."""
+def record_missed(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> None:
+    """Record that removed sinks have missed a release or an erasure, which is a gap if they are declared again."""
     track(conn, spec, line)
-    sinks, released = (read_line(conn, spec.name) or line).sinks, Txids.of([row.txid])
-    if removed := {name: (Txids.from_ranges(ranges) - released).ranges for name, ranges in sinks.items() if ranges}:
+    sinks, missed = (read_line(conn, spec.name) or line).sinks, Txids.of([row.txid])
+    if removed := {name: (Txids.from_ranges(ranges) - missed).ranges for name, ranges in sinks.items() if ranges}:
         conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(sinks={**sinks, **removed}))
 
 

@@ -25,7 +25,7 @@ from ratchet.ledger.transactions import is_row, lock_pipeline, lock_rows, move, 
 from ratchet.ledger.work import clause, counted
 from ratchet.operate.deletion.erase import MOVE, Erased, describe_copies
 from ratchet.operate.deletion.record_conditions import Conditions
-from ratchet.operate.deletion.record_copies import copies_after
+from ratchet.operate.deletion.record_copies import AFTER_COPY, awaiting_copy, copies_after
 from ratchet.operate.deletion.record_search import Search
 from ratchet.operate.deletion.remaining_copies import KEPT_RECORDS
 from ratchet.operate.replays.advice import lookup_warning
@@ -33,6 +33,7 @@ from ratchet.operate.snapshot.versions import summaries
 from ratchet.protocol import erasures, orphans, replays
 from ratchet.protocol.eligibility import Eligibility, Reason
 from ratchet.protocol.gate_kinds import Condition
+from ratchet.protocol.kept_horizon import first_to_copy
 from ratchet.protocol.offsets.generations import source_of
 from ratchet.sinks.schema import validation
 from ratchet.source.kept import writer
@@ -72,7 +73,8 @@ def erase_records(
     with ledger.snapshot() as conn:
         line = _checked(conn, spec, read_line(conn, spec.name))
         if not (kept.totals(conn, [spec.name]) or record_erasures.txids(conn, spec.name)):
-            raise IllegalMove(f"{spec.name}: the pipeline has no kept records. Name a sink to erase its rows.")
+            remedy = AFTER_COPY if first_to_copy(conn, spec, line) <= line.head else "Name a sink to erase its rows"
+            raise IllegalMove(f"{spec.name}: the pipeline has no kept records. {remedy}.")
     conditions = Conditions.parse(spec, line.topics, key)
     conditions.check_reason(reason)
     search = Search(ledger, spec, line, conditions, endpoints, say)
@@ -88,7 +90,7 @@ def erase_records(
         confirm(plan)
     with ledger.begin() as conn:
         # The chunks of an unfinished copy from Kafka could not be searched.
-        kept_copies.reset(conn, spec.name)
+        kept_copies.restart_partial(conn, spec.name)
         _apply(conn, search, plan, impossible, reason, who, say)
     orphans.discard_finished(ledger, spec.name)
     erasures.complete(ledger, spec)
@@ -177,6 +179,8 @@ def _plan(
         f"cannot be replayed because {cause.value}"
         for cause in dict.fromkeys(impossible.values())
     )
+    if uncopied := awaiting_copy(conn, search):
+        problems += (f"the records of {spans(uncopied)} were not searched, and their copy from Kafka will be kept",)
     return Erased(
         spec.name,
         KEPT_RECORDS,

@@ -6,27 +6,57 @@ from collections.abc import Iterator
 
 from sqlalchemy import Connection, select
 
-from ratchet.ledger import record_erasures, steps
+from ratchet.ledger import kept, record_erasures, steps
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
 from ratchet.operate.deletion.record_search import Search
 from ratchet.operate.deletion.remaining_copies import RemainingCopy, in_destination, in_removed_sinks, outside_sinks
-from ratchet.sinks.lookup import all_sinks_of
+from ratchet.protocol import sink_gaps
+from ratchet.protocol.kept_horizon import first_to_copy
+from ratchet.sinks.lookup import all_sinks_of, sink_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
 
 _BY_POSITION = "Erase the customer's by position"
+AFTER_COPY = "Repeat the erasure when `ratchet status` shows that the maintenance DAG has nothing left to copy"
 
 
 def copies_after(conn: Connection, search: Search, unreplayable: Txids) -> Iterator[RemainingCopy]:
     """List the locations without quoting a value."""
     yield from _unmatched(search)
     yield from _unsearched(conn, search, unreplayable)
+    yield from _restored_sinks(conn, search)
     yield from in_removed_sinks(conn, search.spec)
     yield from _destinations(conn, search.spec)
     yield from outside_sinks(conn, search.spec, search.line, is_replayed=True)
+
+
+def awaiting_copy(conn: Connection, search: Search) -> Txids:
+    """Return the selected transactions whose copy from Kafka had not finished when they were searched."""
+    spec, line, wanted = search.spec, search.line, search.conditions.txids
+    txids = Txids.between(first_to_copy(conn, spec, line), line.head)
+    if totals := kept.totals(conn, [spec.name]).get(spec.name):
+        txids |= totals.txids
+    return (txids & Txids.between(wanted[0], min(wanted[-1], line.head))) - search.searched - _voided(conn, spec.name)
+
+
+def _voided(conn: Connection, pipeline: str) -> Txids:
+    t = transactions.c
+    return Txids.of(conn.scalars(select(t.txid).where(t.pipeline == pipeline, t.state == State.VOIDED)))
+
+
+def _restored_sinks(conn: Connection, search: Search) -> Iterator[RemainingCopy]:
+    """List the sinks that were out of the spec during an earlier erasure's replay."""
+    spec = search.spec
+    replayed = record_erasures.txids(conn, spec.name) - record_erasures.unreplayed(conn, spec.name)
+    for name, gap in sink_gaps.missing_txids(conn, spec, search.line).items():
+        sink = sink_of(spec, name)
+        candidates = Txids() if sink.is_direct else gap & replayed
+        if txids := [txid for txid in candidates if conn.scalar(select(sink.rows_of(spec.name, txid).exists()))]:
+            command = f"ratchet replay {spec.name} --from {txids[0]} --to {txids[-1]} --reason …"
+            yield RemainingCopy("sink", name, f"It has missed an erasure from {spans(txids)}. Run `{command}`.")
 
 
 def _unmatched(search: Search) -> Iterator[RemainingCopy]:
@@ -45,14 +75,15 @@ def _unmatched(search: Search) -> Iterator[RemainingCopy]:
 
 
 def _unsearched(conn: Connection, search: Search, unreplayable: Txids) -> Iterator[RemainingCopy]:
-    name, head, wanted, t = search.spec.name, search.line.head, search.conditions.txids, transactions.c
-    voided = Txids.of(conn.scalars(select(t.txid).where(t.pipeline == name, t.state == State.VOIDED)))
+    name, head, wanted = search.spec.name, search.line.head, search.conditions.txids
+    voided, uncopied = _voided(conn, name), awaiting_copy(conn, search)
     unsearched, selected = Txids.between(1, head) - search.searched - voided, Txids.between(wanted[0], wanted[-1])
     unreplayable |= record_erasures.outdated(conn, name, 1, head) - record_erasures.unreplayed(conn, name)
     by_sink = f"After this erasure is complete, run `ratchet erase {name} SINK COLUMN=VALUE --reason …` for each sink."
     for txids, quality, removal in (
         (unsearched - selected, "outside the selected txids", "Repeat the erasure without _txid."),
-        (unsearched & selected, "without kept records", by_sink),
+        ((unsearched & selected) - uncopied, "without kept records", by_sink),
+        (uncopied, "without kept records so far", f"{AFTER_COPY}."),
         (unreplayable, "which cannot be replayed", by_sink),
     ):
         if txids:

@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import cast
 
 from ratchet.sinks.port import Sink
+from ratchet.spec import durations
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -19,7 +20,7 @@ def _limits(spec: Pipeline) -> Iterator[str]:
     for sink in cast("list[Sink]", spec.sinks):
         if (keep := sink.expires_after) and keep < kept_for:
             yield (
-                f"sink {sink.name!r} keeps its rows for {str(keep).removesuffix(', 0:00:00')}, which is shorter than "
+                f"sink {sink.name!r} keeps its rows for {durations.describe(keep)}, which is shorter than "
                 "keep_records, and a transaction with expired rows cannot be replayed into any sink. Increase its "
                 "keep, or lower keep_records."
             )
