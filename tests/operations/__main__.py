@@ -15,7 +15,8 @@ from .choices import INTERRUPTIBLE, STEPS
 from .deployment import label
 from .dry_runs import dry_run_commands
 from .interruptions import EVENTS
-from .machine import APPLIED, OUTCOMES, Result, run_sequence
+from .kept_choices import CHECKS, KEPT_STEPS
+from .machine import APPLIED, OUTCOMES, Result, keeps_records, run_sequence
 from .servers import Servers, started
 from .specs import COMMITTERS, DESTINATIONS, DIRECT, SINKS
 
@@ -28,8 +29,10 @@ def report(results: list[Result], servers: Servers) -> list[str]:
     """Print the statistics, and return the steps that never took effect and the stores that never had rows."""
     outcomes = sum((result.outcomes for result in results), Counter())
     compared = sum((result.compared for result in results), Counter())
+    keeps = any(keeps_records(result.seed) for result in results)
+    steps = KEPT_STEPS if keeps else STEPS
     print(f"\n{'step':34}" + "".join(f"{outcome:>13}" for outcome in OUTCOMES))
-    for step in STEPS:
+    for step in steps:
         print(f"{step:34}" + "".join(f"{outcomes[step, outcome]:13,}" for outcome in OUTCOMES))
     available = {name: kind for name, kind in DESTINATIONS.items() if getattr(servers, kind.store.server)}
     uses = sorted({label(sink, name) for name, kind in available.items() for sink in kind.sinks})
@@ -39,11 +42,11 @@ def report(results: list[Result], servers: Servers) -> list[str]:
     stores += ["accept-loss --gap --dry-run", *(f"gap: {cause}" for cause in GAPS)]
     stores += [*(f"interrupted {step}" for step in INTERRUPTIBLE), *(f"interrupted by {event}" for event in EVENTS)]
     stores += ["closings", "incomplete closings", "restatements", "restatements of destinations"]
-    stores += ["restatements after a restore"]
+    stores += ["restatements after a restore", *(CHECKS if keeps else ())]
     print(f"\n{'store or check':30}comparisons with rows")
     for store in stores:
         print(f"{store:38}{compared[store]:13,}")
-    return [step for step in STEPS if not outcomes[step, APPLIED]] + [store for store in stores if not compared[store]]
+    return [step for step in steps if not outcomes[step, APPLIED]] + [store for store in stores if not compared[store]]
 
 
 def main() -> int:

@@ -77,6 +77,7 @@ def _remedies(operator: Operator, error: RatchetError) -> list[partial]:
             *delete_later(operator.progress.head),
             partial(operator.stores[store].delete_marker),
         ],
+        r"transaction (\d+) are damaged.*from a backup": lambda match: [partial(operator.restore_chunk, int(match[1]))],
         _CLEAR: lambda _: [partial(operator.clear_store, store)],
         r"attach it with `?--from-here": lambda _: [partial(operator.attach_from_here, store)],
         r"attach it with `?--anew": lambda _: [partial(operator.attach_anew, store)],

@@ -28,7 +28,7 @@ from ratchet.errors import RatchetError, ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.topics import Topics
-from ratchet.ledger.work import Claim, Run, SliceWork
+from ratchet.ledger.work import Claim, Run, SliceWork, Vote
 from ratchet.operate.runs.outcome import Outcome, finish
 from ratchet.operate.runs.runner import Runner
 from ratchet.operate.snapshot import gaps
@@ -179,6 +179,9 @@ class Deployment(ExitStack):
     def _new_run(self) -> Runner:
         return Runner(self.ledger, self.spec, Run(NAME, f"run_{next(self._runs)}"), self.kafka_offsets, lambda *_: True)
 
+    def run_job(self, work: SliceWork) -> Vote:
+        return run_job(self.ledger, self.spec, work, self.open, self.site, self.oracle)
+
     def outputs(self, work: SliceWork, oracle: Oracle, revision: int) -> dict[str, pa.Table]:
         """Process a slice for a dry run."""
         return job_outputs(self.ledger, self.spec, work, self.site, oracle, revision, Tally())
@@ -204,9 +207,8 @@ class Deployment(ExitStack):
         for part in begun.slices:
             work = take_try(self.ledger, self.spec, begun.claim, part.number)
             if isinstance(work, SliceWork):
-                job = partial(run_job, self.ledger, self.spec, work, self.open, self.site, self.oracle)
                 try:
-                    process_slice(self.ledger, self.spec, work, job)
+                    process_slice(self.ledger, self.spec, work, partial(self.run_job, work))
                 except ReplayLoss:
                     self.stopped.append((begun.claim.txid, begun.claim.revision))
                     self.compared["stopped replays"] += 1
@@ -301,7 +303,7 @@ class Deployment(ExitStack):
     def ledger_state(self) -> dict[str, Any]:
         """Return the parts of the ledger that a refused command or a dry run must not change."""
         tables = ("pipelines", "transactions", "destinations", "replays", "erasures", "expired", "prunes", "targets")
-        tables += ("gaps", "losses")
+        tables += ("gaps", "losses", "kept_manifests", "record_erasures")
         # A failed `optimize` stores its error for `status`.
         row = "(to_jsonb(t) - 'cleanup_error')::text"
         columns = (f"(select array_agg({row} order by {row}) from ratchet.{name} t) as {name}" for name in tables)

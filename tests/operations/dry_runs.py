@@ -84,6 +84,8 @@ def _facts(result: Any) -> object:
 
 def _comparable(fields: list[tuple[str, Any]]) -> dict[str, object]:
     facts = {name: value for name, value in fields if name != "dry_run" and not isinstance(value, datetime)}
+    # An erasure is pending only once it has begun.
+    facts.pop("pending", None)
     if "said" in facts:
         facts["said"] = re.findall(r"WARNING[^;]*", facts["said"].replace("would be", "are"))
     if facts.get("accepted"):

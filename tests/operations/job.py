@@ -10,7 +10,7 @@ from ratchet import Pipeline
 from ratchet.errors import RecordsLost, ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceWork, Tag, Vote
-from ratchet.protocol import direct
+from ratchet.protocol import direct, event_times
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.writer import Into, Writer, vote_for
@@ -21,8 +21,9 @@ from ratchet.testing.records import Record, batch_of
 from ratchet.testing.run import outputs_of
 from ratchet.values.endpoint import Endpoint
 from tests.ledger.staging import records_of
-from tests.proof.timestamps import time_range
+from tests.proof.timestamps import midnight, time_range, timestamp
 
+from .kept_oracle import event_day
 from .oracle import Oracle
 from .records import Position, Row, is_deletion, optional_fields
 from .stores import Site, route
@@ -39,7 +40,8 @@ def run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, opens: Open, site: 
                 writer.write(sink, outputs[sink.name])
         votes = {name: vote_for([result] if result.rows else []) for name, result in writer.finish().items()}
     vote = Vote(len(positions), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, spec.code_hash, "test", {})
-    return replace(vote, drift=tally.stored_drift, **time_range(positions))
+    times = event_times.vote_of(spec.event_column, tally.event_spans)
+    return replace(vote, drift=tally.stored_drift, event_times=times, **time_range(positions))
 
 
 def job_outputs(
@@ -47,17 +49,17 @@ def job_outputs(
 ) -> dict[str, pa.Table]:
     """Return each sink's rows for the values that the records have in a revision."""
     positions, txid, is_release = sorted(records_of(ledger, work)), work.token.txid, work.releases is not None
-    if not is_release and (deleted := oracle.db.deleted(positions)):
-        remedy = "the previous result remains" if revision else f"run `ratchet accept-loss {spec.name} --reason …`"
-        raise RecordsLost(f"{work.token}: retention has deleted {deleted}; {remedy}")
+    if not is_release:
+        check_retained(work, oracle, positions)
+        positions = [at for at in positions if at not in oracle.db.kept.erased]
     may_lose = not is_release and work.baseline is None
     assert not (may_lose and txid in oracle.db.loaded_with) or txid in oracle.db.accepted_losses, (
         f"transaction {txid} is replayed without a check for losses"
     )
     rows = [oracle.process(txid, revision, is_release, position, may_lose=may_lose) for position in positions]
-    messages = [_message(row, site, oracle) for row in rows]
-    if spec.close:
-        messages = [replace(each, timestamp=oracle.time_of(at)) for each, at in zip(messages, positions, strict=True)]
+    messages = [
+        with_times(_message(row, site, oracle), at, spec, oracle) for row, at in zip(rows, positions, strict=True)
+    ]
     endpoints = {"warehouse": Endpoint(site.warehouse_url, extra={"sinks": [*oracle.written_sinks()]})}
     lost = [at for at in positions if work.baseline and oracle.loses_note(txid, at)]
     try:
@@ -68,6 +70,21 @@ def job_outputs(
     assert not lost, f"the replay of transaction {txid} loses the notes of {lost}"
     outputs = outputs_of(spec, messages, work.txn_time, None, endpoints, None, work, tally)
     return {name: _with_metadata(table, positions, rows) for name, table in outputs.items()}
+
+
+def check_retained(work: SliceWork, oracle: Oracle, positions: list[Position]) -> None:
+    """Fail as a job does that needs records which Kafka has deleted."""
+    if not work.kept and (deleted := oracle.db.deleted(positions)):
+        command = f"run `ratchet accept-loss {work.token.pipeline} --reason …`"
+        remedy = "the previous result remains" if work.was_committed else command
+        raise RecordsLost(f"{work.token}: retention has deleted {deleted}; {remedy}")
+
+
+def with_times(record: Record, position: Position, spec: Pipeline, oracle: Oracle) -> Record:
+    if oracle.db.variant.dated:
+        headers = {"paid": midnight(event_day(position)).isoformat()}
+        record = replace(record, headers=headers, timestamp=timestamp(*position))
+    return replace(record, timestamp=oracle.time_of(position)) if spec.close else record
 
 
 def _message(row: Row | None, site: Site, oracle: Oracle) -> Record:

@@ -17,6 +17,9 @@ from structlog.testing import capture_logs
 from ratchet.errors import RatchetError
 
 from .choices import INTERRUPTIBLE, STEPS, destinations_for, preparations
+from .keeping import KeepingClosingOperator, KeepingOperator, KeepingRoutedOperator
+from .kept_choices import KEPT_STEPS
+from .kept_oracle import FOREVER, OFF, YEAR
 from .periods import ClosingOperator
 from .recommendations import check_recommendations, status_text
 from .routed import RoutedOperator
@@ -73,6 +76,7 @@ class Operations(RuleBasedStateMachine):
         super().__init__()
         self.operator, self.outcomes, self.first = operator, outcomes, first
         self.previous = "recover"
+        self.steps = KEPT_STEPS if isinstance(operator, KeepingOperator) else STEPS
 
     @initialize(data=st.data())
     def deploy(self, data: st.DataObject) -> None:
@@ -83,13 +87,15 @@ class Operations(RuleBasedStateMachine):
             sinks.append((kind, data.draw(st.sampled_from(unused or [None]))))
         committers = [(4, None), *((3 if revisable else 1, name) for name, revisable in COMMITTERS.items())]
         perform(self.operator, "deploy", sinks, None if sinks[0][0] == DIRECT else _weighted(data, committers))
+        if self.steps is KEPT_STEPS:
+            perform(self.operator, "keep_records", data.draw(st.sampled_from((FOREVER, YEAR, OFF))))
         # Swarm testing: each sequence favors some steps and neglects others.
-        self.emphasis = {step: data.draw(st.sampled_from((0.3, 1, 1, 2))) for step in STEPS}
+        self.emphasis = {step: data.draw(st.sampled_from((0.3, 1, 1, 2))) for step in self.steps}
 
     @rule(data=st.data())
     def step(self, data: st.DataObject) -> None:
-        calls = {step: list(options(self.operator)) for step, options in STEPS.items()}
-        weights = {step: max((weight for weight, _ in calls[step]), default=0) for step in STEPS}
+        calls = {step: list(options(self.operator)) for step, options in self.steps.items()}
+        weights = {step: max((weight for weight, _ in calls[step]), default=0) for step in calls}
         weights["interrupt"] *= 2.5
         # A repeated step rarely reaches a new state.
         weights[self.previous] *= 0.3
@@ -109,6 +115,11 @@ class Operations(RuleBasedStateMachine):
             self.operator.check_verify()
 
 
+def keeps_records(seed: int) -> bool:
+    """Select every third hundred of seeds, starting at 200."""
+    return seed // 100 % 3 == 2
+
+
 def run_sequence(servers: Servers, steps: int, seed: int, first: tuple[str, str] | None = None) -> Result:
     """Run that many generated steps, and then a recovery. The same seed and kinds of server give the same steps.
 
@@ -119,6 +130,8 @@ def run_sequence(servers: Servers, steps: int, seed: int, first: tuple[str, str]
     """
     dry_runs = seed % 4 != 3
     kind = {0: ClosingOperator, 4: RoutedOperator}.get(seed % 5, Operator)
+    if keeps_records(seed):
+        kind = {0: KeepingClosingOperator, 4: KeepingRoutedOperator}.get(seed % 5, KeepingOperator)
     with capture_logs(), kind(servers, seed, dry_runs) as operator:
         operator.trace.append(f"operator = {kind.__name__}(servers, {seed}, {dry_runs})")
         enriched, private = seed % 3 == 0, seed % 7 in (3, 5)

@@ -12,6 +12,8 @@ from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 
+from tests.proof.timestamps import spans_day
+
 from .records import CUSTOMERS, ORIGINAL, RENAMED, Position, Row, canonical, coded_value, is_deletion, record
 
 
@@ -148,6 +150,31 @@ class Variant:
     enriched: bool = False
     """Whether a transform looks up the city, and the sinks keep the whole document."""
     private: bool = False
+    dated: bool = False
+    """Whether the source has a column for `event_time`."""
+
+
+@dataclass
+class Kept:
+    """The state of kept records, which `kept_oracle` maintains."""
+
+    retention: str = "off"
+    has_event_time: bool = False
+    unmeasured: set[int] = field(default_factory=set)
+    """The transactions from before `event_time`."""
+    txids: set[int] = field(default_factory=set)
+    written: dict[tuple[int, Position], bool] = field(default_factory=dict)
+    """Whether a job had to keep the record, by revision and position."""
+    examined: dict[tuple[str, ...], int] = field(default_factory=dict)
+    """The last txid that copying has examined, by the settings that it had."""
+    damaged: dict[int, dict[str, object]] = field(default_factory=dict)
+    """The original rows of damaged chunks, by txid."""
+    erased: dict[Position, int] = field(default_factory=dict)
+    outdated: set[int] = field(default_factory=set)
+    """The transactions that have not been replayed since an erasure."""
+    unreplayable: set[int] = field(default_factory=set)
+    fenced: set[tuple[int, int]] = field(default_factory=set)
+    """The txids and revisions that read records before an erasure."""
 
 
 @dataclass
@@ -203,6 +230,7 @@ class Database:
     """The voided transactions that stand for records which were lost before any run planned them."""
     head: int = 0
     compacted: int = 0
+    kept: Kept = field(default_factory=Kept)
 
     def deleted(self, positions: list[Position]) -> list[Position]:
         return [(partition, offset) for partition, offset in positions if offset < self.log_start[partition]]
@@ -294,6 +322,15 @@ class Oracle:
 
     def is_readable(self, txid: int) -> bool:
         return txid not in self.db.placeholders and not self.db.deleted(self.db.plans.get(txid, []))
+
+    def records_of(self, txid: int) -> list[Position]:
+        return [position for position in self.db.plans[txid] if position not in self.db.kept.erased]
+
+    def may_backfill(self, txid: int, day: int) -> bool:
+        return spans_day(self.db.plans[txid], day)
+
+    def must_backfill(self, txid: int, day: int) -> bool:
+        return self.may_backfill(txid, day)
 
     def unaccepted(self, sink: Sink) -> set[int]:
         """Return the transactions that a sink lacks without the operator's consent."""
@@ -423,7 +460,7 @@ class Oracle:
             )
             return
         letters = {letter for letter in db.letters if letter.txid == txid}
-        positions = sorted(letter[1:3] for letter in letters) if is_release else db.plans[txid]
+        positions = sorted(letter[1:3] for letter in letters) if is_release else self.records_of(txid)
         records = {position: db.processed[revision, position] for position in positions}
         db.committed |= records
         db.sources |= {at: db.sent[revision, at] for at in positions if (revision, at) in db.sent}

@@ -142,4 +142,5 @@ def _with_periods(spec: Pipeline) -> Pipeline:
     columns = f"{spec.source.value.columns}, at timestamp not null from _timestamp"
     value = spec.source.value.model_copy(update={"columns": columns})
     source = spec.source.model_copy(update={"value": value})
-    return spec.model_copy(update={"source": source, "close": Periods("at", every=HOUR, lateness=timedelta(0))})
+    close = Periods("at", every=HOUR, lateness=timedelta(0))
+    return spec.model_copy(update={"source": source, "close": close, "event_time": spec.event_time and "at"})

@@ -11,6 +11,7 @@ import ratchet
 from ratchet import Accumulate, Append, Committer, First, Json, Pipeline, Topic, Upsert
 
 from . import stores, user_code
+from .kept_oracle import RETENTIONS
 from .oracle import COMMITTERS, DIRECT, KEYED, TOTALS, Database
 from .records import ORIGINAL
 
@@ -124,6 +125,8 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
     if db.variant.enriched:
         value = Json(f"city_id int, {AMOUNT}, {note}", document="raw")
         options = {"transform": f"{user_code.__name__}:look_up_cities", "lookups": ["warehouse"]}
+    if db.variant.dated:
+        value = value.model_copy(update={"columns": f"{value.columns}, paid_at timestamp from _headers.paid"})
     if is_wide(db):
         value, sinks = _widened(value), [*map(_widened, sinks)]
     return Pipeline(
@@ -137,5 +140,7 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
         slice_records=4,
         max_in_flight=8,
         private=db.variant.private,
+        keep_records=RETENTIONS[db.kept.retention],
+        event_time="paid_at" if db.kept.has_event_time else None,
         **options,
     )

@@ -37,7 +37,7 @@ from ratchet.operate.replays import release, replay
 from ratchet.operate.upkeep import upkeep
 from ratchet.protocol.compact import compact
 from ratchet.protocol.expire import expire
-from tests.proof.timestamps import midnight, spans_day
+from tests.proof.timestamps import midnight
 
 from . import specs
 from .advice import follow_advice
@@ -344,6 +344,7 @@ class Operator(Deployment):
 
     def release(self, txid: int, then: str = "run") -> bool:
         is_limited = not self.is_retained(txid) or not COMMITTERS.get(self.db.committer, True)
+        is_limited |= txid in self.db.kept.outdated
         # Rows that a replay or a restore has left behind could be duplicated.
         may_duplicate = any(sink.was_retired for sink in self.oracle.declared_sinks().values()) or any(
             store.unaudited for store in self.oracle.stores.values()
@@ -430,11 +431,13 @@ class Operator(Deployment):
         plans, requested, outcomes = dict(self.db.plans), set[int](), []
         voided = self.db.voided - {txid for txid, _ in self.db.commits}
         for day in days:
-            covered = {txid for txid, positions in plans.items() if spans_day(positions, day)} - voided
+            covered = {txid for txid in plans if self.oracle.may_backfill(txid, day)} - voided
+            required = {txid for txid in covered if self.oracle.must_backfill(txid, day)}
             # The oracle rejects a second replay of a transaction that several days share.
             self.db.requests += [(txid, False) for txid in sorted(covered - requested)]
             requested |= covered
             is_limited = self.progress.pruned or self.db.lost or self.progress.paused_behind is not None
+            is_limited = is_limited or not all(map(self.can_revise, self.db.kept.unmeasured))
             may_fail = is_limited or self._run_may_fail() or not all(link.attached for link in self.db.links.values())
             with self._refusal(may_fail):
                 outcome = self.run_backfill(day, since)
@@ -443,7 +446,7 @@ class Operator(Deployment):
             self.trace.append(f"#   {' '.join(outcome.lines)}")
             assert outcome.succeeded or may_fail or "is halted" in outcome.lines[1], "the backfill failed without cause"
             if outcome.succeeded:
-                self._check_backfilled(covered, {txid for txid, _ in self.db.commits - begun})
+                self._check_backfilled(required, {txid for txid, _ in self.db.commits - begun})
             outcomes.append(outcome.succeeded)
         self._forget_unqueued(requested)
         return all(outcomes)
@@ -500,7 +503,8 @@ class Operator(Deployment):
     def _erase(self, sink: str, key: dict[str, str], matches: Callable[[Row], bool]) -> bool:
         model = self.db.sinks.get(sink)
         is_forgotten = model and not model.declared and max(model.txids) <= self.progress.pruned
-        result = self._command(erase.erase, self.spec, sink, key, *AUDIT, may_refuse=self.awaited() or is_forgotten)
+        may_refuse = self.awaited() or is_forgotten or self.db.kept.outdated
+        result = self._command(erase.erase, self.spec, sink, key, *AUDIT, may_refuse=may_refuse)
         assert sum(result.rows.values()) == self.oracle.remove(sink, matches), "erase reports a wrong number of rows"
         return bool(result.rows)
 
@@ -509,12 +513,16 @@ class Operator(Deployment):
         if self.progress.paused_behind != self.progress.head:
             self.oracle.abandon()
 
+    def retention_limit(self) -> int:
+        """Return the txid that compaction and pruning must reach unless a delivery is pending."""
+        return self.progress.head
+
     def compact(self) -> bool:
         with self._refusal(False):
             self._abandon_if_running()
             message = compact(self.ledger, self.spec)
         self.observe()
-        assert self.awaited() or self.progress.compacted == self.progress.head, "retention is stuck: deltas remain"
+        assert self.awaited() or self.progress.compacted >= self.retention_limit(), "retention is stuck: deltas remain"
         return message is not None
 
     def expire(self) -> bool:
@@ -526,7 +534,7 @@ class Operator(Deployment):
             self.oracle.remove(b["name"], lambda row, b=b: row.txid <= b["txid"], erases=False) for b in bounds
         )
         kept = [sink for sink in self.oracle.declared_sinks().values() if sink.kind == EXPIRING and sink.rows()]
-        assert self.awaited() or not kept, "retention is stuck: expired rows remain"
+        assert self.awaited() or self.db.kept.outdated or not kept, "retention is stuck: expired rows remain"
         return removed > 0
 
     def prune(self) -> None:
@@ -545,7 +553,8 @@ class Operator(Deployment):
         limit = min(before + auto_prune.MAX_BATCHES, self.progress.head - 1)
         assert self.progress.pruned <= limit, "pruning went too far"
         may_wait = self.awaited() or self.db.requests or self.db.voided
-        assert may_wait or self.progress.pruned == limit, "retention is stuck: old transactions remain"
+        limit = min(limit, self.retention_limit())
+        assert may_wait or self.progress.pruned >= limit, "retention is stuck: old transactions remain"
         return self.progress.pruned > before
 
     # Destinations

@@ -56,7 +56,7 @@ def test_every_mutating_command_has_joined():
     assert not missing, "Add a method to steps.Operator and an entry to choices.STEPS."
 
 
-@pytest.mark.parametrize("module", ["drift", "gaps", "oracle", "period_oracle", "records", "stores"])
+@pytest.mark.parametrize("module", ["drift", "gaps", "kept_oracle", "oracle", "period_oracle", "records", "stores"])
 def test_oracle_and_readers_import_no_product_code(module):
     assert not [name for name in imports_of(f"{__package__}.{module}") if name.startswith("ratchet")]
 
