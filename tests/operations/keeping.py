@@ -14,12 +14,12 @@ from typing import Any
 from unittest.mock import patch
 
 import pyarrow as pa
-from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.kept.deletion import prune_kept
 from ratchet.operate.snapshot.replay_window import replay_window
 
 from ratchet.errors import KeptRecordsDamaged, RecordsLost
 from ratchet.ledger.work import OffsetRange, SliceWork, Tag, Vote
+from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.replays import time_scan
 from ratchet.operate.runs.outcome import Outcome
 from ratchet.protocol import erasures

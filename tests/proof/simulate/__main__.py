@@ -32,6 +32,7 @@ from psycopg import sql
 
 from ratchet.dev.stack import CHECKOUT, Stack
 from ratchet.dev.stack.server import die_with_parent
+from tests.proof.simulate.kept_machine import KeptMachine, keeps_records
 from tests.proof.simulate.machine import Machine
 from tests.proof.simulate.schedule import Theatre
 from tests.proof.simulate.statements import hooked
@@ -55,7 +56,8 @@ def main() -> None:
             _stand_back([os.getpid(), *stack.pids().values()])
         many = f"{said.seconds} s of schedules" if said.seconds else f"{said.schedules:,} schedules"
         print(f"{many}, seed {said.seed}, {said.jobs} at once", flush=True)
-        failed = simulate(stack, Lots(said.schedules, said.seed, said.seconds, said.jobs), said.jobs, not said.unshrunk)
+        lots = Lots(said.schedules, said.seed, said.seconds, said.jobs, said.kept)
+        failed = simulate(stack, lots, said.jobs, not said.unshrunk)
     shutil.rmtree(home, ignore_errors=True)
     if failed:
         print(failed)
@@ -65,7 +67,8 @@ def main() -> None:
 class Lots:
     """What is still to be done, so many schedules or as many as so many seconds allow; and what was counted so far."""
 
-    def __init__(self, schedules: int, seed: int, seconds: int | None, jobs: int):
+    def __init__(self, schedules: int, seed: int, seconds: int | None, jobs: int, only_kept: bool = False):
+        self._only_kept = only_kept
         self._left, self._seed, self._lock = schedules, seed, threading.Lock()
         self.counted: Counter[str] = Counter()
         # One alone does whole lots: so a lot that has failed comes again as it was.
@@ -78,6 +81,8 @@ class Lots:
             size = SMALL_LOT if self._deadline is not None else min(LOT, max(self._least, self._left // 4), self._left)
             if not size or (self._deadline is not None and time.monotonic() > self._deadline):
                 return None
+            while self._only_kept and not keeps_records(self._seed):
+                self._seed += 1
             lot = self._seed, size
             self._seed, self._left = self._seed + 1, self._left - size
             return lot
@@ -165,7 +170,9 @@ def _job(url: str, shrink: bool) -> None:
                 suppress_health_check=list(HealthCheck),
             )
             try:
-                run_state_machine_as_test(seed(number)(Machine), settings=chosen)
+                run_state_machine_as_test(
+                    seed(number)(KeptMachine if keeps_records(number) else Machine), settings=chosen
+                )
             except BaseException:
                 print(traceback.format_exc(limit=-3))
                 print(f"again: make simulate SEED={number} SCHEDULES={schedules} JOBS=1", flush=True)
@@ -199,6 +206,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument("--seconds", type=int, help="for so long, instead of a number of schedules")
     parser.add_argument("--unshrunk", action="store_true", help="do not look for a shorter story of what failed")
+    parser.add_argument("--kept", action="store_true", help="use only the seeds whose schedules keep records")
     parser.add_argument("--database", help=argparse.SUPPRESS)
     return parser.parse_args()
 

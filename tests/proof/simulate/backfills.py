@@ -144,7 +144,8 @@ class _Attempt:
             return f"the records {records} are not loaded"
         for txid, ranges in seen.ranges.items():
             is_earlier = any(first < before.get(place_in(seen.names, p), 0) for p, first, _ in ranges)
-            is_covered = is_earlier and spans_day(logs.records(seen.names, ranges), self._run.day)
+            remaining = logs.records(seen.names, ranges) - seen.kept.erased.keys()
+            is_covered = is_earlier and spans_day(remaining, self._run.day)
             if is_covered and not self._is_satisfied(txid, seen, result):
                 return f"transaction {txid} has no delivered result of this code that began after the request"
         return None

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from ratchet.operate.kept import copying, deletion
 from sqlalchemy.util import LRUCache
 
 from ratchet.errors import Halted, LedgerUnreachable, Locked, OutcomeUnknown, RatchetError
@@ -27,7 +28,7 @@ from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.commit import Committed, Waits
 from ratchet.protocol.follow_up_runs import wants_another_run
 from ratchet.spec.pipeline import DEAD_LETTERS
-from tests.proof.simulate import backfills, logs, restores, sending
+from tests.proof.simulate import backfills, keeping, kept_watch, logs, restores, sending
 from tests.proof.simulate.actors import COMMIT, FOREVER, Actor, End, Killed, Troupe
 from tests.proof.simulate.bad_rows import REFUSAL, screened
 from tests.proof.simulate.code import spec_of, unchecked_of
@@ -58,6 +59,7 @@ class Theatre:
     def __init__(self, url: str, actors: int = 3):
         # The process does nothing else. Nobody waits for who stands; a compaction has several steps, to be cut between.
         locks.WAIT_SECONDS, locks.TRIES, compaction.STEP_RECORDS = 0.002, 1, 4
+        copying.STEP_SECONDS, copying.STEP_COPIED, deletion.BATCH_TRANSACTIONS = FOREVER, 2, 2
         self.url = url
         self.database = Database(url)
         self.troupe = Troupe(url, actors)
@@ -260,6 +262,9 @@ class Schedule:
         self.pass_time(LEASE_SECONDS + 1)
         self.world.version, self.world.spec_number = "two", self.world.migrated
         self._decide_on_topics()
+        if self.look().kept.erased:
+            # Any erasure queues the replays that were cancelled or given up.
+            self.start(self.idle[0], self.world.erase("nobody"), FOREVER)
         for _ in range(ROUNDS):
             # Maintenance goes on all the time; it moves the head over a void whose process has died.
             maintain(self._theatre.ledger, self.world.spec, self.world.is_active)
@@ -325,6 +330,7 @@ class Schedule:
         """What a reader sees now, which is held against the reference."""
         before, seen = self._theatre.watch.last, self._theatre.watch.look()
         self._count("snapshots")
+        self._theatre.counted.update(kept_watch.events(before, seen))
         self._count("topics joined", len(seen.joined - before.joined))
         self._count("topics left", len(seen.left - before.left))
         self._count("topics came back", len((before.left - seen.left) & {*seen.names}))
@@ -341,7 +347,7 @@ class Schedule:
                 f"lost at {actor.lost_at}, said {said}"
             )
         if isinstance(said, RatchetError):
-            known = (*TOLD, *logs.TOLD, *sending.TOLD, *backfills.TOLD)
+            known = (*TOLD, *logs.TOLD, *sending.TOLD, *backfills.TOLD, *keeping.TOLD)
             known += restores.TOLD if self.restores.is_over else ()
             is_known = isinstance(said, LedgerUnreachable) or any(re.search(each, str(said)) for each in known)
             assert is_known, f"{step.doing} was told what nobody should be: {_line(said)}"
@@ -436,6 +442,7 @@ class Schedule:
         """Of the work that is done there is nothing but its result, and the ledger says the same of that."""
         ledger = self._theatre.ledger
         self.pass_time(int(KEEP_DELTAS.total_seconds()) + 1)
+        self.start(self.idle[0], self.world.maintain_kept(), FOREVER)
         maintain(ledger, self.world.spec, self.world.is_active)
         seen = self._theatre.watch.look()
         assert self.is_all_over() and seen.head == seen.last_txid
@@ -443,6 +450,7 @@ class Schedule:
         has_begun = self.world.logs.has_begun(self.world.spec.source, starts, seen.joined)
         assert has_begun, f"by begin={self.world.logs.rule} it has begun at {starts}, and {seen.joined} have joined"
         assert self._theatre.database.left() == []
+        kept_watch.check_finished(seen, self.world.keep_records)
         assert self._theatre.database.ended() <= self.world.settled, "a run has ended that nobody has settled"
         assert self._theatre.database.unmerged(self.world.spec) == []
         assert self._theatre.database.neighbours() == self._theatre.neighbours, "another line is not what it was"
@@ -454,7 +462,7 @@ class Schedule:
             for work in works:
                 assert work.token not in done, f"{work.token} is recomputed twice"
                 done.add(work.token)
-                records = self.world.logs.records_of([work])
+                records = keeping.read(self.world.logs, work)
                 checked = screened(spec, work, records, of_line(make, seen.names))
                 outputs |= {position: checked(*position) for position in records}
             return recomputed(spec, list(outputs), lambda *position: outputs[position])

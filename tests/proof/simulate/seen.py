@@ -2,11 +2,27 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 
 from ratchet.ledger.states import State
 from tests.proof.simulate.logs import Names
+
+
+@dataclass(frozen=True)
+class Kept:
+    """A snapshot's kept records, each as a partition and an offset."""
+
+    records: dict[int, list[tuple[int, int]]] = field(default_factory=dict)
+    """By the txid of their manifest."""
+    orphans: set[tuple[int, int]] = field(default_factory=set)
+    """Those in chunks that no manifest names."""
+    erased: dict[tuple[int, int], tuple] = field(default_factory=dict)
+    omitted: dict[tuple[int, int], frozenset[tuple[int, int]]] = field(default_factory=dict)
+    """Those that had been erased when a txid and revision was committed."""
+    voted: set[tuple[int, int]] = field(default_factory=set)
+    """The txids and epochs in which every slice has voted for chunks."""
+    compacted: int = 0
 
 
 @dataclass(frozen=True)
@@ -41,6 +57,7 @@ class Seen:
     clock: datetime
     contents: dict[str, list[tuple]]
     """{sink: rows}, sorted."""
+    kept: Kept = field(default_factory=Kept)
 
     @property
     def reached(self) -> dict[int, int]:

@@ -14,7 +14,7 @@ from ratchet.ledger.states import State
 from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.proof.reference import PER_TOPIC, Fold, shown
-from tests.proof.simulate import sending
+from tests.proof.simulate import keeping, kept_watch, sending
 from tests.proof.simulate.code import OF_CODE, make_of
 from tests.proof.simulate.logs import Names, of_line
 from tests.proof.simulate.seen import NOTHING, Seen
@@ -39,6 +39,7 @@ HARMLESS = (
     "is older than the spec's keep_deltas",
     "is older than the retention of an Append",
     "is already committed, and its result remains",
+    *keeping.ABORT_REASONS,
 )
 """Why a transaction may be aborted here; every other reason is a fault of the protocol."""
 _WHAT = r"^line: (revision \d+ of )?transaction \d+"
@@ -146,6 +147,7 @@ class Watch:
         self._is_fold(seen)
         self._is_expired(seen)
         self._follows(seen)
+        kept_watch.check(self.last, seen, lambda txid: self._records(seen.names, seen.ranges[txid]))
         self.last = seen
         return seen
 
@@ -153,6 +155,7 @@ class Watch:
         with self._conn.transaction(), self._conn.pipeline():
             sent = self._conn.execute(sending.FAULTS) if self._is_sent else None
             place = self._conn.execute(sending.PLACE) if self._is_sent else None
+            kept = {name: self._conn.execute(query) for name, query in kept_watch.QUERIES.items()}
             asked = {name: self._conn.execute(query) for name, query in self._queries.items()}
             found = (asked.pop(name).fetchall() for name in _OF_LEDGER)
             line, topics, transactions, ranges, starts, slices, replays, expired, clock = found
@@ -196,6 +199,7 @@ class Watch:
             dict(expired),
             clock[0][0],
             contents,
+            kept_watch.kept_of({name: rows.fetchall() for name, rows in kept.items()}, transactions, self.last.kept),
         )
 
     def _is_prefix(self, seen: Seen) -> None:
@@ -275,7 +279,7 @@ class Watch:
     def _is_fold(self, seen: Seen) -> None:
         """I1, I3, I5: every sink is the fold of what is committed, of its newest revision, and of nothing else."""
         applied = [
-            (txid, row.code_hash, row.releases)
+            (txid, row.code_hash, row.releases, seen.kept.omitted[txid, row.revision])
             for (txid, _), row in sorted(seen.transactions.items())
             if row.applied is not None
         ]
@@ -286,14 +290,14 @@ class Watch:
         for name, rows in seen.contents.items():
             assert rows == wanted[name], f"{name} holds {rows}, of what is committed comes {wanted[name]}"
 
-    def _fold(self, seen: Seen, applied: list[tuple[int, str, str | None]]) -> dict[str, list[tuple]]:
+    def _fold(self, seen: Seen, applied: list[tuple[int, str, str | None, frozenset]]) -> dict[str, list[tuple]]:
         fold = Fold(seen.names)
         # A revision replaces nothing in a sink that its spec has no more.
-        for txid, code, releases in applied:
+        for txid, code, releases, erased in applied:
             spec, version = OF_CODE[code]
             make = of_line(make_of(spec, version), seen.names)
             if releases is None:
-                fold.put(spec, txid, self._records(seen.names, seen.ranges[txid]), make)
+                fold.put(spec, txid, set(self._records(seen.names, seen.ranges[txid])) - erased, make)
             else:
                 fold.release(spec, txid, make)
         for sink, until in seen.expired.items():
@@ -309,7 +313,7 @@ class Watch:
         if row in self.last.transactions.values() or not asked or row.releases is not None:
             return
         make = of_line(make_of(spec, version), seen.names)
-        at = self._records(seen.names, seen.ranges[row.txid])
+        at = set(self._records(seen.names, seen.ranges[row.txid])) - seen.kept.omitted[row.txid, row.revision]
         made: dict[str, list[dict]] = defaultdict(list)
         for place in at:
             for sink, rows in make(*place).items():

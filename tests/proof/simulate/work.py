@@ -22,6 +22,7 @@ from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from tests.ledger.staging import written
 from tests.proof.reference import Make, staged_rows, whole
+from tests.proof.simulate import keeping
 from tests.proof.simulate.shapes import NAME
 from tests.proof.timestamps import time_range
 
@@ -75,6 +76,7 @@ def vote_on(
     ledger: Ledger, spec: Pipeline, work: SliceWork, records: Sequence[tuple[int, int]], make: Make, attempts: int
 ) -> Vote:
     """Write what the slice's records give, as Spark's tasks would, and say what is written."""
+    kept = keeping.keep(ledger, work, records, attempts) if work.keeps else None
     staged = staged_rows(spec, records, make)
     sinks = {name: _write(ledger, spec, work, name, rows, attempts) for name, rows in staged.items()}
     return Vote(
@@ -86,6 +88,7 @@ def vote_on(
         code_hash=spec.code_hash,
         application_id="simulated",
         seconds={},
+        kept=kept,
         **time_range(records),
     )
 

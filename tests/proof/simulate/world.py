@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
@@ -16,6 +16,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import Claim, OffsetRange, Run, SliceToken
 from ratchet.operate.actions import abort, accept_loss, retry, void
+from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.outcome import Outcome, lines_of
 from ratchet.operate.pauses import pause_at, resume
 from ratchet.operate.replays.release import Released
@@ -30,7 +31,9 @@ from ratchet.protocol.leases import renew
 from ratchet.protocol.votes import NothingToDo, take_try, vote_no
 from ratchet.spec.pipeline import Pipeline
 from tests.ledger.staging import records_of
+from tests.proof.kept_records import UNLIMITED, maintain_kept
 from tests.proof.reference import PER_TOPIC
+from tests.proof.simulate import keeping
 from tests.proof.simulate.bad_rows import screened
 from tests.proof.simulate.code import VERSIONS, spec_of, unchecked_of
 from tests.proof.simulate.logs import Logs, of_line
@@ -125,11 +128,12 @@ class World:
     """Runs as they were before they were cleared."""
     settled: set[tuple[str, int]] = field(default_factory=set)
     """The runs, by id and clear number, of which somebody has told the ledger how they ended."""
+    keep_records: timedelta | str | None = None
 
     @property
     def spec(self) -> Pipeline:
         spec = spec_of(self.shape, self.spec_number, self.version, self.size)
-        return spec.model_copy(update={"source": self.logs.declared(spec.source)})
+        return spec.model_copy(update={"source": self.logs.declared(spec.source), "keep_records": self.keep_records})
 
     @property
     def offsets(self) -> KafkaOffsets:
@@ -224,7 +228,7 @@ class World:
         work = take_try(ledger, spec, claim, number)
         if isinstance(work, NothingToDo):
             return work.message
-        records = self.logs.records_of([work]) if work.releases is None else records_of(ledger, work)
+        records = keeping.read(self.logs, work) if work.releases is None else records_of(ledger, work)
         make = screened(spec, work, records, of_line(unchecked_of(spec, version), work.topics.names))
         with errors_recorded(ledger, work.token):
             process(ledger, spec, work, records, make, attempts)
@@ -330,6 +334,15 @@ class World:
     def maintain(self) -> Step:
         spec = self.spec
         return Step("maintenance", lambda ledger: maintain(ledger, spec, self.is_active))
+
+    def maintain_kept(self, seconds: int = UNLIMITED) -> Step:
+        kafka = keeping.kafka_of(self.logs, self.spec.source)
+        job = partial(maintain_kept, spec=self.spec, kafka=kafka, seconds=seconds)
+        return Step(f"maintenance of kept records, for {seconds} s", job, stride=2)
+
+    def erase(self, customer: str) -> Step:
+        job = partial(erase_records, spec=self.spec, key={"k": customer}, reason="a person said so", who="a person")
+        return Step(f"a person: erase {customer}", job, stride=4)
 
     def operate(self, what: str, txid: int) -> Step:
         """A person's move."""

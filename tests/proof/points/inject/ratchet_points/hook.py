@@ -99,8 +99,8 @@ def _of_one(inner: Callable[..., Any]) -> Callable[..., Any]:
     return ask
 
 
-def _writings(module: ModuleType) -> None:
-    call = module.Writing.__call__
+def _writings(task: Any) -> None:
+    call = task.__call__
 
     @functools.wraps(call)
     def writing(self: Any, batches: Any):
@@ -108,7 +108,7 @@ def _writings(module: ModuleType) -> None:
         with point("the Spark task"):
             yield from call(self, batches)
 
-    module.Writing.__call__ = writing
+    task.__call__ = writing
 
 
 def _worker_lanes(module: ModuleType) -> None:
@@ -125,13 +125,15 @@ def _worker_lanes(module: ModuleType) -> None:
 
 
 def _releases(task: Any) -> None:
-    """Start a new operation when a task reads dead letters; a reused worker would count on from its previous task."""
+    """Start a new operation when a task reads the ledger; a reused worker would count on from its previous task."""
     call = task.__call__
 
     @functools.wraps(call)
     def reading(self: Any, given: Any):
         if self.intake.letters is not None:
             current.set(Operation("spark worker", self.intake.letters.pipeline))
+        elif self.intake.kept is not None:
+            current.set(Operation("spark worker", self.intake.kept.manifest.pipeline))
         yield from call(self, given)
 
     task.__call__ = reading
@@ -178,7 +180,8 @@ _WRAPPED: dict[str, Callable[[ModuleType], None]] = {
     "ratchet.airflow.trigger": _triggers,
     "ratchet.airflow.commit_listener": _waitings,
     "ratchet.spark.decode": lambda module: _releases(module.Decoding),
-    "ratchet.spark.writing": _writings,
+    "ratchet.spark.writing": lambda module: _writings(module.Writing),
+    "ratchet.spark.keeping": lambda module: _writings(module.KeepTask),
     "ratchet.spark.worker_lane": _worker_lanes,
     "ratchet.protocol.process": lambda module: wrap(module, "process_slice", lambda *_: "the job"),
     "ratchet.destinations.delta_lake.client": _lakes,
