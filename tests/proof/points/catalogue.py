@@ -23,6 +23,7 @@ SEQUENCES: dict[str, tuple[str, ...]] = {
     "connect_2": (FIRST, "halved", "left", "voided", "forgotten"),
     "connect_3": (FIRST, "failed", "grown", "late", "aborted", "retried"),
     "compacting": (FIRST, "flow", "lost"),
+    "keeping": (FIRST, "flow", "revised", "aborted"),
     "sending": (FIRST, "flow", "revised", "released"),
     "direct": (FIRST, "flow", "revised", "released"),
     "keyed_1": (FIRST, "flow", "rekeyed"),
@@ -34,7 +35,7 @@ SEQUENCES: dict[str, tuple[str, ...]] = {
 
 
 def shape_of(pipeline: str) -> str:
-    """`connect`, `compacting`, `sending`, `direct`, `keyed`, `chained` or `submit`."""
+    """`connect`, `compacting`, `keeping`, `sending`, `direct`, `keyed`, `chained` or `submit`."""
     return pipeline.partition("_")[0]
 
 

@@ -184,6 +184,8 @@ def scenarios_of(pipeline: str) -> dict[str, Scenario]:
 def _repeatable(pipeline: str) -> dict[str, Scenario]:
     if pipeline == "compacting":
         return {"flow": flow, "lost": lost}
+    if pipeline == "keeping":
+        return {"flow": flow, "revised": revised, "aborted": aborted}
     if pipeline in ("sending", "direct"):
         return {"flow": flow, "revised": revised, "released": released}
     if pipeline.startswith("keyed"):

@@ -31,6 +31,8 @@ TOLD = (
     r"^line: the pipeline has no kept records\. ",
     r"^line: a transaction changed during the search, so nothing was erased\. ",
     r"^line: nothing was erased: sink ",
+    r"^line: transaction \d+: (skipped: )?some of its rows were erased, and a replay would restore them; ",
+    r"^line: transaction \d+(: skipped:)? has erased records that may be among its dead letters, ",
     r"^pipeline line is not in the ledger$",
 )
 """The errors that only a schedule with kept records may get."""
