@@ -14,14 +14,14 @@ from typing import Any
 from unittest.mock import patch
 
 import pyarrow as pa
-from ratchet.operate.kept.deletion import prune_kept
-from ratchet.operate.snapshot.replay_window import replay_window
 
 from ratchet.errors import KeptRecordsDamaged, RecordsLost
 from ratchet.ledger.work import OffsetRange, SliceWork, Tag, Vote
 from ratchet.operate.deletion.erase_records import erase_records
+from ratchet.operate.kept.deletion import prune_kept
 from ratchet.operate.replays import time_scan
 from ratchet.operate.runs.outcome import Outcome
+from ratchet.operate.snapshot.replay_window import replay_window
 from ratchet.protocol import erasures
 from ratchet.sinks.writer import Into, Writer
 from ratchet.spark.intake import Intake
@@ -209,6 +209,7 @@ class KeepingOperator(Operator):
         with patch.object(self, "_conditions", conditions):
             result = self._command(erase_records, self.spec, conditions, *AUDIT, may_refuse=may_refuse)
             self.observe()
+        kept.examined = {}
         erased, remaining = kept.erased.keys() - before, matches.keys() - kept.erased
         assert remaining <= shielding | oracle.shielding(), f"the erasure left the records {remaining}"
         if not self._interruption:

@@ -65,6 +65,7 @@ def _replays(op: KeepingOperator) -> Options:
 KEPT_STEPS: dict[str, Callable[[KeepingOperator], Options]] = STEPS | {
     "commit_records": lambda op: [(2.5 * weight, each) for weight, each in STEPS["commit_records"](op)],
     "backfill": lambda op: [(3 * weight, each) for weight, each in STEPS["backfill"](op)],
+    "erase_deleted": lambda op: () if op.kept.outdated else STEPS["erase_deleted"](op),
     "delete_records": _deletions,
     "replay": _replays,
     "keep_records": _retentions,

@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.proof.timestamps import DAYS, day_of, spans_day
 
-from .oracle import Kept, Oracle
+from .oracle import Decoded, Kept, Oracle
 from .period_oracle import ClosingOracle
 from .records import Position, Row, is_deletion, record
 
@@ -46,6 +46,7 @@ class KeepingOracle(Oracle):
         assert not (is_release and txid in kept.outdated), f"a release of {txid} overtook an erasure"
         if not is_release:
             records = self.records_of(txid)
+            self.db.decoded.setdefault((txid, revision), Decoded(note_fields=self.db.note_fields))
             is_written = all(kept.written[revision, at] for at in records) if records else kept.retention != OFF
             kept.txids |= {txid} if is_written else set()
             kept.outdated -= set() if self.repairs(txid) else {txid}

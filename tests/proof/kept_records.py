@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from typing import Any
 
 import pyarrow as pa
-from ratchet.operate.kept import copying, deletion
-from ratchet.operate.kept.due import find_due
 
 from ratchet import Pipeline
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import OffsetRange
+from ratchet.operate.kept import copying, deletion
+from ratchet.operate.kept.due import find_due
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.testing.records import Record, batch_of
 

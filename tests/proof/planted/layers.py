@@ -90,7 +90,14 @@ def run_controls(copy: Copy, controls: set[str]) -> str | None:
     return failure
 
 
-LAYERS = {"schedules": None, "ledger": _LEDGER, "spark": _SPARK, "participants": _PARTICIPANTS, "totals": _TOTALS}
+LAYERS = {
+    "schedules": None,
+    "ledger": _LEDGER,
+    "spark": _SPARK,
+    "participants": _PARTICIPANTS,
+    "totals": _TOTALS,
+    "kept records": (["kept_records"], "tests/operations/test_{}.py"),
+}
 
 
 def by_schedules(copy: Copy, seed: int, *many: str, seconds: float = SECONDS) -> str | None:

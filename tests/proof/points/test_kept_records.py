@@ -23,7 +23,6 @@ from uuid import uuid4
 import psycopg
 import pyarrow as pa
 import pytest
-from ratchet.operate.kept import deletion
 from sqlalchemy import make_url
 
 from ratchet import Accumulate, Append, Json, Pipeline, Topic
@@ -31,9 +30,11 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import OffsetRange, SliceWork, Vote
 from ratchet.operate import actions
 from ratchet.operate.deletion.erase_records import erase_records
+from ratchet.operate.kept import deletion
 from ratchet.operate.migrate import migrate
 from ratchet.operate.replays import replay
 from ratchet.testing import Record, Sandbox
+from tests.operations.shortcuts import shortcuts
 from tests.proof.kept_records import UNLIMITED, SimulatedKafka, batch_at, maintain_kept
 from tests.proof.witness.chunks import CHUNKS, ERASURES, positions_in
 
@@ -194,8 +195,8 @@ def copy_of(url: str) -> Iterator[str]:
 
 def run_trial(template: str, armoury: Armoury, name: str, point: Point | None) -> int:
     """Kill the action at a point and recover. Returns the number of the state that the kill has left."""
-    scenario, processes = SCENARIOS[name], multiprocessing.get_context("forkserver")
-    processes.set_forkserver_preload([__name__, "pandas", "sqlalchemy.dialects.postgresql"])
+    # A forked process inherits the compiled statements, which would otherwise take most of its time.
+    scenario, processes = SCENARIOS[name], multiprocessing.get_context("fork")
     with copy_of(template) as url, Payments(url, scenario.keep_records) as pipeline:
         ticket = point and armoury.arm(NAME, point)
         process = processes.Process(target=run_action, args=(str(armoury.directory), url, name), daemon=True)
@@ -239,6 +240,7 @@ def durable_steps(armoury: Armoury, required: list[str]) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
+@shortcuts()
 def test_a_kill_at_every_step(ledger_url, tmp_path, name):
     scenario, armoury = SCENARIOS[name], Armoury(tmp_path)
     kept, loaded = scenario.states[0]

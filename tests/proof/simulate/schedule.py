@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ratchet.operate.kept import copying, deletion
 from sqlalchemy.util import LRUCache
 
 from ratchet.errors import Halted, LedgerUnreachable, Locked, OutcomeUnknown, RatchetError
@@ -17,6 +16,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.work import Claim, SliceWork
 from ratchet.operate import locks
 from ratchet.operate.actions import void
+from ratchet.operate.kept import copying, deletion
 from ratchet.operate.migrate import migrate
 from ratchet.operate.outcome import Move, Outcome
 from ratchet.operate.pauses import resume
