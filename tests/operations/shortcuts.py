@@ -10,28 +10,15 @@ from typing import Any
 from unittest.mock import patch
 
 from sqlalchemy import create_engine
-from sqlalchemy.util import LRUCache
 
+from tests.statements import STATEMENTS
 
-class _SharedStatements(LRUCache):
-    """Compiled statements for all ledgers. A key's first element identifies the engine."""
-
-    def get(self, key: Any, default: Any = None) -> Any:
-        return super().get(key[1:], default)
-
-    def __setitem__(self, key: Any, value: Any) -> None:
-        super().__setitem__(key[1:], value)
-
-
-_STATEMENTS = _SharedStatements(3000)
 _tls_context = cache(ssl.create_default_context)
 """PyMySQL would load the system's certificates for each connection."""
 
 
 def _ledger_engine(url: Any, **options: Any) -> Any:
-    return create_engine(
-        url, **options | {"pool_pre_ping": False, "execution_options": {"compiled_cache": _STATEMENTS}}
-    )
+    return create_engine(url, **options | {"pool_pre_ping": False, "execution_options": {"compiled_cache": STATEMENTS}})
 
 
 @contextmanager

@@ -34,7 +34,6 @@ from ratchet.operate.kept import deletion
 from ratchet.operate.migrate import migrate
 from ratchet.operate.replays import replay
 from ratchet.testing import Record, Sandbox
-from tests.operations.shortcuts import shortcuts
 from tests.proof.kept_records import UNLIMITED, SimulatedKafka, batch_at, maintain_kept
 from tests.proof.witness.chunks import CHUNKS, ERASURES, positions_in
 
@@ -240,7 +239,6 @@ def durable_steps(armoury: Armoury, required: list[str]) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-@shortcuts()
 def test_a_kill_at_every_step(ledger_url, tmp_path, name):
     scenario, armoury = SCENARIOS[name], Armoury(tmp_path)
     kept, loaded = scenario.states[0]

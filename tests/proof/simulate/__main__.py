@@ -32,6 +32,7 @@ from psycopg import sql
 
 from ratchet.dev.stack import CHECKOUT, Stack
 from ratchet.dev.stack.server import die_with_parent
+from ratchet.sinks import hidden
 from tests.proof.simulate.kept_machine import KeptMachine, keeps_records
 from tests.proof.simulate.machine import Machine
 from tests.proof.simulate.schedule import Theatre
@@ -160,6 +161,8 @@ def _job(url: str, shrink: bool) -> None:
         gc.set_threshold(50_000, 20, 100)
         for line in sys.stdin:
             number, schedules = map(int, line.split())
+            # Otherwise only large replays write hidden rows instead of a staging table.
+            hidden.MIN_RECORDS = 0 if number % 3 == 1 else sys.maxsize
             chosen = settings(
                 max_examples=schedules,
                 stateful_step_count=RULES,

@@ -44,6 +44,7 @@ HARMLESS = (
 """Why a transaction may be aborted here; every other reason is a fault of the protocol."""
 _WHAT = r"^line: (revision \d+ of )?transaction \d+"
 _TRY = rf"{_WHAT}, slice \d+, attempt \d+"
+_ADVICE = r"(?:\. Run `ratchet replay .*|\. It cannot be replayed, because .*)?"
 TOLD = (
     r"^line: run r\d+ was cleared and then began transaction \d+, so this attempt is obsolete",
     rf"{_WHAT} was adopted by run r\d+(#\d+)?, which will finish it$",
@@ -66,9 +67,9 @@ TOLD = (
     rf"{_WHAT} is OPEN: not all slices have been processed\. Clear the whole run$",
     rf"{_WHAT} is aborted: .+; (the next run will retry it|the previous result remains)$",
     rf"{_WHAT} is aborted: (gate .+(; the limit is 0.9| is false)|processing did not finish by its deadline, .+)$",
-    rf"{_WHAT} is \w+, which is final; there is nothing to retry or abort(?:\. Run `ratchet replay .*)?$",
+    rf"{_WHAT} is \w+, which is final; there is nothing to retry or abort{_ADVICE}$",
     rf"{_WHAT} is \w+, and run r\d+ is still working on it$",
-    rf"{_WHAT} is \w+; it cannot become \w+(?:\. Run `ratchet replay .*)?$",
+    rf"{_WHAT} is \w+; it cannot become \w+{_ADVICE}$",
     r"^line is halted at transaction \d+ since .+, after \d+ failures: ",
     rf"{_WHAT}: only some tasks of a committed run were cleared; the previous result remains\. Clear the whole run",
     rf"{_WHAT} is older than the spec's keep_deltas: ",
