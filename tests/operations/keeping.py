@@ -209,7 +209,6 @@ class KeepingOperator(Operator):
         with patch.object(self, "_conditions", conditions):
             result = self._command(erase_records, self.spec, conditions, *AUDIT, may_refuse=may_refuse)
             self.observe()
-        kept.examined = {}
         erased, remaining = kept.erased.keys() - before, matches.keys() - kept.erased
         assert remaining <= shielding | oracle.shielding(), f"the erasure left the records {remaining}"
         if not self._interruption:

@@ -49,8 +49,9 @@ class KeepingOracle(Oracle):
             self.db.decoded.setdefault((txid, revision), Decoded(note_fields=self.db.note_fields))
             is_written = all(kept.written[revision, at] for at in records) if records else kept.retention != OFF
             kept.txids |= {txid} if is_written else set()
-            kept.outdated -= set() if self.repairs(txid) else {txid}
+        is_whole = not (is_release or self.repairs(txid))
         super().commit(txid, revision, is_release)
+        kept.outdated -= {txid} if is_whole else set()
 
     def recreate(self) -> None:
         before = self.kept

@@ -473,7 +473,7 @@ class Oracle:
         replaces = revision > 0 and not is_release
         changes = {name: self._apply(name, txid, replaces, rows, is_release) for name in self.declared_sinks()}
         self._audit(+1)
-        for sink in db.sinks.values() if is_release else ():
+        for sink in db.sinks.values() if is_release or txid in db.kept.outdated else ():
             if not sink.declared and txid in sink.loaded:
                 sink.loaded, sink.accepted = sink.loaded - {txid}, sink.accepted - {txid}
         for sink in () if is_release else self.written_sinks().values():
