@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, Executable, func, select
+
+from ratchet.ledger.prebuilt import Param, Prebuilt
 
 
 def channel_of(pipeline: str) -> str:
@@ -12,4 +14,9 @@ def channel_of(pipeline: str) -> str:
 
 def notify(conn: Connection, pipeline: str) -> None:
     """Tell whoever waits, when this database transaction commits; once, however often it is called within it."""
-    conn.execute(select(func.pg_notify(channel_of(pipeline), "")))
+    _notify(conn, channel_of(pipeline))
+
+
+@Prebuilt
+def _notify(channel: Param) -> Executable:
+    return select(func.pg_notify(channel, ""))

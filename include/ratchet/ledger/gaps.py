@@ -13,10 +13,11 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Row, delete, func, insert, select, update
+from sqlalchemy import ColumnElement, Connection, Executable, Row, delete, func, insert, select, update
 from sqlalchemy.dialects.postgresql.ranges import MultiRange, Range
 
 from ratchet.ledger import periods
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.schema import gaps
 from ratchet.values.txids import Txids
 
@@ -117,7 +118,12 @@ def of_pipelines(conn: Connection, pipelines: Sequence[str]) -> list[Gap]:
 
 
 def of_sinks(conn: Connection, pipeline: str) -> list[Gap]:
-    return _read(conn, gaps.c.pipeline == pipeline, gaps.c.destination.is_(None))
+    return [_from_row(row) for row in _of_sinks(conn, pipeline)]
+
+
+@Prebuilt
+def _of_sinks(pipeline: Param) -> Executable:
+    return select(gaps).where(gaps.c.pipeline == pipeline, gaps.c.destination.is_(None)).order_by(gaps.c.id)
 
 
 def of_destination(conn: Connection, pipeline: str, address: str) -> list[Gap]:

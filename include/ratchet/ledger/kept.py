@@ -37,11 +37,10 @@ WRITER_NAME = "kept records"
 """Takes the place of a sink's name in a writer's registration."""
 _MANIFEST = select(kept_manifests).filter_by(pipeline=bindparam("pipeline"), txid=bindparam("txid"))
 _PAGE = 1_000
-_COPY = (
-    "copy ratchet.kept_chunks (pipeline, txid, partition, first_offset, writer, last_offset, records, checksum, data) "
-    "from stdin (format binary)"
+_INSERT_CHUNK = (
+    "insert into ratchet.kept_chunks (pipeline, txid, partition, first_offset, writer, last_offset, records, checksum, "
+    "data) values (%s, %s, %s, %s, %s, %s, %s, %s, %b)"
 )
-_COPY_TYPES = ("text", "int8", "int4", "int8", "int8", "int8", "int4", "int8", "bytea")
 
 
 @dataclass(frozen=True)
@@ -126,10 +125,9 @@ def delete(conn: Connection, pipeline: str, txid: int) -> Contents | None:
 
 def store(conn: Connection, pipeline: str, txid: int, chunks: Iterable[Chunk]) -> None:
     """Insert chunks. Raises psycopg's errors."""
-    with driver_of(conn).cursor() as cursor, cursor.copy(_COPY) as copy:
-        copy.set_types(_COPY_TYPES)
-        for entry, data in chunks:
-            copy.write_row((pipeline, txid, *entry[:-1], data))
+    # For values of this size, a binary parameter is faster than COPY.
+    for entry, data in chunks:
+        driver_of(conn).execute(_INSERT_CHUNK, (pipeline, txid, *entry[:-1], data))
 
 
 def stored(conn: Connection, pipeline: str, txid: int, writers: Sequence[int]) -> Contents:

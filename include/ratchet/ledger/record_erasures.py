@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from sqlalchemy import ColumnElement, Connection, exists, func, select
+from sqlalchemy import ColumnElement, Connection, Executable, exists, func, select
 
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.schema import kept_manifests, pipelines
 from ratchet.ledger.schema import record_erasures as table
 from ratchet.values.txids import Txids
@@ -21,7 +22,7 @@ Position = tuple[int, int]
 _c = table.c
 _IS_PENDING = _c.completed_at.is_(None)
 _IS_UNREPLAYED = _c.replay_step.is_(None)
-_IS_KEPT = exists().where(kept_manifests.c.pipeline == _c.pipeline, kept_manifests.c.txid == _c.txid)
+_IS_NOT_KEPT = ~exists().where(kept_manifests.c.pipeline == _c.pipeline, kept_manifests.c.txid == _c.txid)
 
 
 @dataclass(frozen=True)
@@ -54,12 +55,17 @@ def unreplayed(conn: Connection, pipeline: str) -> Txids:
 
 def outdated(conn: Connection, pipeline: str, first: int, last: int) -> Txids:
     """Return the transactions whose committed rows and dead letters still include erased records."""
-    return _txids(conn, pipeline, _c.txid.between(first, last), _IS_UNREPLAYED)
+    return Txids.of(_between(conn, pipeline, first, last, condition=_IS_UNREPLAYED).scalars())
 
 
 def unreadable(conn: Connection, pipeline: str, first: int, last: int) -> Txids:
     """Return the transactions that have erased records, and whose other records are no longer kept."""
-    return _txids(conn, pipeline, _c.txid.between(first, last), ~_IS_KEPT)
+    return Txids.of(_between(conn, pipeline, first, last, condition=_IS_NOT_KEPT).scalars())
+
+
+@Prebuilt
+def _between(pipeline: Param, first: Param, last: Param, *, condition: ColumnElement[bool]) -> Executable:
+    return select(_c.txid).where(_c.pipeline == pipeline, _c.txid.between(first, last), condition)
 
 
 def count(conn: Connection, pipeline: str, txid: int, *, unreplayed_only: bool = False) -> int:
@@ -82,7 +88,12 @@ def with_pending(conn: Connection, names: Sequence[str]) -> set[str]:
 
 def awaits_only_delivery(conn: Connection, pipeline: str) -> bool:
     """Return whether there are incomplete erasures, and all of them are replayed."""
-    return bool(conn.scalar(select(func.bool_and(~_IS_UNREPLAYED)).where(_c.pipeline == pipeline, _IS_PENDING)))
+    return bool(_all_replayed(conn, pipeline).scalar())
+
+
+@Prebuilt
+def _all_replayed(pipeline: Param) -> Executable:
+    return select(func.bool_and(~_IS_UNREPLAYED)).where(_c.pipeline == pipeline, _IS_PENDING)
 
 
 def incomplete(conn: Connection, pipeline: str) -> list[Entry]:
@@ -95,9 +106,14 @@ def mark_replayed(conn: Connection, pipeline: str, txid: int) -> bool:
 
     The erasure has fenced every replay that began before it.
     """
+    return _mark_replayed(conn, pipeline, txid).rowcount > 0
+
+
+@Prebuilt
+def _mark_replayed(pipeline: Param, txid: Param) -> Executable:
     step = select(pipelines.c.step).where(pipelines.c.pipeline == pipeline).scalar_subquery()
     statement = table.update().where(_c.pipeline == pipeline, _c.txid == txid, _IS_UNREPLAYED)
-    return conn.execute(statement.values(replay_step=step, completed_at=None)).rowcount > 0
+    return statement.values(replay_step=step, completed_at=None)
 
 
 def abandon(conn: Connection, pipeline: str, txid: int) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Self
 
@@ -44,7 +44,7 @@ class _Row:
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:
-        return {each.name: row[each.name] for each in fields(cls)}
+        return {name: row[name] for name in cls.__dataclass_fields__}
 
 
 @dataclass(frozen=True)

@@ -14,6 +14,7 @@ from sqlalchemy import (
     BigInteger,
     ColumnElement,
     Connection,
+    Executable,
     Select,
     and_,
     exists,
@@ -23,6 +24,7 @@ from sqlalchemy import (
     update,
 )
 
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.refusals import Refusal, Skip
 from ratchet.ledger.rows import DestinationRow, Line, StepRow, Transaction
 from ratchet.ledger.schema import destinations, gaps, pipelines, steps, transactions
@@ -38,10 +40,7 @@ def record(conn: Connection, row: Transaction) -> bool:
     It is part of the decision: of a commit that has no number no destination would ever hear. Whether there are any the
     ledger says, as the process that commits may have another spec. Returns whether there are.
     """
-    # Also where all are detached: the one that is attached again has to know what it has missed.
-    mine = exists().where(destinations.c.pipeline == row.pipeline)
-    numbered = update(pipelines).where(pipelines.c.pipeline == row.pipeline, mine).values(step=pipelines.c.step + 1)
-    step = conn.execute(numbered.returning(pipelines.c.step)).scalar_one_or_none()
+    step = _next_step(conn, row.pipeline).scalar_one_or_none()
     if step is not None:
         conn.execute(
             insert(steps).values(
@@ -49,6 +48,14 @@ def record(conn: Connection, row: Transaction) -> bool:
             )
         )
     return step is not None
+
+
+@Prebuilt
+def _next_step(pipeline: Param) -> Executable:
+    # Also where all are detached: the one that is attached again has to know what it has missed.
+    mine = exists().where(destinations.c.pipeline == pipeline)
+    numbered = update(pipelines).where(pipelines.c.pipeline == pipeline, mine).values(step=pipelines.c.step + 1)
+    return numbered.returning(pipelines.c.step)
 
 
 def new_token() -> int:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, FromClause, insert, select
+from sqlalchemy import ColumnElement, Connection, Executable, FromClause, insert, select
 
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.schema import topics
 from ratchet.ledger.topics import PER_TOPIC, LineTopic, Topics
 
@@ -22,11 +23,14 @@ def keep(conn: Connection, pipeline: str, source: int, of: Topics, first: int = 
 
 def of_source(conn: Connection, pipeline: str, source: int) -> Topics:
     """The topics of a source, with the ids that they have in it."""
-    c = topics.c
-    rows = conn.execute(
-        select(c.topic, c.topic_id).where(c.pipeline == pipeline, c.source == source).order_by(c.number)
-    )
+    rows = _topics(conn, pipeline, source)
     return Topics(tuple(LineTopic(*row) for row in rows))
+
+
+@Prebuilt
+def _topics(pipeline: Param, source: Param) -> Executable:
+    c = topics.c
+    return select(c.topic, c.topic_id).where(c.pipeline == pipeline, c.source == source).order_by(c.number)
 
 
 def is_of(rows: FromClause) -> ColumnElement[bool]:

@@ -5,11 +5,25 @@ from __future__ import annotations
 from functools import cache, lru_cache
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Select, and_, bindparam, func, literal_column, select, text, update
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    Executable,
+    Select,
+    Update,
+    and_,
+    bindparam,
+    func,
+    literal_column,
+    select,
+    text,
+    update,
+)
 
 from ratchet.errors import Fenced, IllegalMove
 from ratchet.ledger import history
 from ratchet.ledger.channel import notify
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import heads, pipelines, transactions
 from ratchet.ledger.states import UNFINISHED, State, predecessors
@@ -56,8 +70,8 @@ def lock_rows(conn: Connection, pipeline: str) -> None:
 def lock_rows_of(conn: Connection, pipeline: str, txid: int) -> None:
     """Like `lock_rows`, but replays of other transactions can hold this lock at the same time."""
     names = {"name": pipeline, "transaction": f"{pipeline} {txid}"}
-    conn.execute(text("select pg_advisory_xact_lock_shared(hashtext('ratchet rows'), hashtext(:name))"), names)
-    conn.execute(text("select pg_advisory_xact_lock(hashtext('ratchet replay'), hashtext(:transaction))"), names)
+    conn.exec_driver_sql("select pg_advisory_xact_lock_shared(hashtext('ratchet rows'), hashtext(%(name)s))", names)
+    conn.exec_driver_sql("select pg_advisory_xact_lock(hashtext('ratchet replay'), hashtext(%(transaction)s))", names)
 
 
 def move_head(conn: Connection, pipeline: str, head: int) -> None:
@@ -111,11 +125,19 @@ def _by_key(lock: bool, share: bool) -> Select[Any]:
 
 def newest_revision(conn: Connection, pipeline: str, txid: int) -> Transaction:
     """The row of a transaction's newest revision; the caller holds the pipeline's lock if it decides by it."""
-    newest = select(func.max(transactions.c.revision)).where(
-        transactions.c.pipeline == pipeline, transactions.c.txid == txid
+    return Transaction.one_or_none(_newest(conn, pipeline, txid)) or read_transaction(conn, pipeline, txid)
+
+
+@Prebuilt
+def _newest(pipeline: Param, txid: Param) -> Executable:
+    return (
+        select(transactions).filter_by(pipeline=pipeline, txid=txid).order_by(transactions.c.revision.desc()).limit(1)
     )
-    revision = conn.execute(newest).scalar_one()
-    return read_transaction(conn, pipeline, txid, revision or 0)
+
+
+def update_row(pipeline: Param, txid: Param, revision: Param) -> Update:
+    """Build an UPDATE of one revision that returns its row."""
+    return update(transactions).filter_by(pipeline=pipeline, txid=txid, revision=revision).returning(transactions)
 
 
 def is_row(row: Transaction) -> ColumnElement[bool]:
@@ -174,16 +196,8 @@ def move(
     came_from = row.state
     if came_from not in predecessors(to):
         raise IllegalMove(f"{row.pipeline}: {row} is {came_from}; it cannot become {to}")
-    found = conn.execute(
-        update(transactions)
-        .where(
-            is_row(row),
-            transactions.c.epoch == row.epoch,
-            transactions.c.claim == row.claim,
-            transactions.c.state == came_from,
-        )
-        .values(state=to, **values)
-        .returning(transactions)
+    found = _move(
+        conn, row.pipeline, row.txid, row.revision, row.epoch, row.claim, came_from, values=dict(state=to, **values)
     )
     moved = Transaction.one_or_none(found)
     if moved is None:
@@ -193,3 +207,8 @@ def move(
     if came_from == State.PREPARED and to != State.COMMITTED:
         notify(conn, row.pipeline)
     return moved
+
+
+@Prebuilt
+def _move(pipeline: Param, txid: Param, revision: Param, epoch: Param, claim: Param, state: Param) -> Executable:
+    return update_row(pipeline, txid, revision).filter_by(epoch=epoch, claim=claim, state=state)

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from secrets import randbits
 
-from sqlalchemy import Connection, delete, insert, select, update
+from sqlalchemy import Connection, Executable, delete, insert, select, update
 
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Transaction, WriterRow
 from ratchet.ledger.schema import DELTA_SCHEMA, writers
 from ratchet.ledger.work import Relation, SliceToken, Tag
@@ -33,31 +34,38 @@ def register(
 ) -> int:
     """Record a writer and return its number. A direct write passes the `number` that its files are named by."""
     schema, name = relation
-    return conn.execute(
-        insert(writers)
-        .values(
-            writer=number or new_number(),
-            pipeline=token.pipeline,
-            txid=token.txid,
-            revision=token.revision,
-            epoch=token.epoch,
-            slice=token.slice,
-            try_number=token.try_number,
-            nonce=token.nonce,
-            task_partition=tag.partition,
-            task_attempt=tag.attempt,
-            sink=sink,
-            schema=schema,
-            relation=name,
-        )
-        .returning(writers.c.writer)
-    ).scalar_one()
+    values = {
+        "writer": number or new_number(),
+        "pipeline": token.pipeline,
+        "txid": token.txid,
+        "revision": token.revision,
+        "epoch": token.epoch,
+        "slice": token.slice,
+        "try_number": token.try_number,
+        "nonce": token.nonce,
+        "task_partition": tag.partition,
+        "task_attempt": tag.attempt,
+        "sink": sink,
+        "schema": schema,
+        "relation": name,
+    }
+    return _insert(conn, values=values).scalar_one()
+
+
+@Prebuilt
+def _insert() -> Executable:
+    return insert(writers).returning(writers.c.writer)
 
 
 def note(conn: Connection, writer: int, rows: int, spans: Spans | None, positions: bytes | None = None) -> None:
     """Say how many rows a writer has written, and which records they are of where that is known."""
     said = None if spans is None else {str(partition): list(span) for partition, span in spans.items()}
-    conn.execute(update(writers).where(writers.c.writer == writer).values(rows=rows, spans=said, positions=positions))
+    _update(conn, writer, values={"rows": rows, "spans": said, "positions": positions})
+
+
+@Prebuilt
+def _update(writer: Param) -> Executable:
+    return update(writers).where(writers.c.writer == writer)
 
 
 def positions(conn: Connection, numbers: Sequence[int]) -> Sequence[bytes]:
@@ -68,8 +76,13 @@ def positions(conn: Connection, numbers: Sequence[int]) -> Sequence[bytes]:
 
 def registered(conn: Connection, numbers: Iterable[int]) -> dict[int, WriterRow]:
     """{number: the writer}, of those that there are."""
-    found = conn.execute(select(writers).where(writers.c.writer.in_(list(numbers))))
+    found = _by_numbers(conn, list(numbers))
     return {row.writer: row for row in WriterRow.all(found)}
+
+
+@Prebuilt
+def _by_numbers(numbers: Param) -> Executable:
+    return select(writers).where(writers.c.writer.in_(numbers))
 
 
 def held(conn: Connection, numbers: Sequence[int]) -> frozenset[int]:
@@ -83,11 +96,17 @@ def forget_all(conn: Connection, row: Transaction) -> dict[int, Relation]:
 
     Returns the table of each. Those that still have hidden rows stay until these are removed.
     """
+    deleted = _delete_all(conn, row.pipeline, row.txid, row.revision, keeps_hidden=row.revision > 0)
+    return {w.writer: (w.schema, w.relation) for w in deleted}
+
+
+@Prebuilt
+def _delete_all(pipeline: Param, txid: Param, revision: Param, *, keeps_hidden: bool) -> Executable:
     c = writers.c
-    statement = delete(writers).where(c.pipeline == row.pipeline, c.txid == row.txid, c.revision == row.revision)
-    if row.revision:
+    statement = delete(writers).where(c.pipeline == pipeline, c.txid == txid, c.revision == revision)
+    if keeps_hidden:
         statement = statement.where(c.schema != DELTA_SCHEMA)
-    return {w.writer: (w.schema, w.relation) for w in conn.execute(statement.returning(c.writer, c.schema, c.relation))}
+    return statement.returning(c.writer, c.schema, c.relation)
 
 
 def forget(conn: Connection, numbers: Sequence[int]) -> None:

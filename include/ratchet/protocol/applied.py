@@ -9,8 +9,9 @@ from functools import lru_cache, partial
 from itertools import groupby
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Row, Select, bindparam, func, select
+from sqlalchemy import ColumnElement, Connection, Executable, Row, Select, bindparam, func, select
 
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
@@ -39,10 +40,14 @@ def _newest_applied(pipeline: str) -> Select[Any]:
 
 def newest_whole(conn: Connection, pipeline: str, txid: int, *states: State) -> Transaction | None:
     """Return the newest revision in these states that is not a release, and so has all of the transaction's slices."""
+    return Transaction.one_or_none(_newest_whole(conn, pipeline, txid, states=states))
+
+
+@Prebuilt
+def _newest_whole(pipeline: Param, txid: Param, *, states: Sequence[State]) -> Executable:
     c = transactions.c
-    revisions = (c.pipeline == pipeline, c.txid == txid, c.releases.is_(None), c.state.in_(states or [*State]))
-    query = select(transactions).where(*revisions).order_by(c.revision.desc()).limit(1)
-    return Transaction.one_or_none(conn.execute(query))
+    query = select(transactions).where(c.pipeline == pipeline, c.txid == txid, c.releases.is_(None))
+    return (query.where(c.state.in_(states)) if states else query).order_by(c.revision.desc()).limit(1)
 
 
 def are_applied(pipeline: str, first: int, last: int) -> tuple[ColumnElement[bool], ...]:

@@ -6,8 +6,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Literal
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, Executable, select
 
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import slices
 from ratchet.ledger.transactions import read_line
@@ -80,9 +81,14 @@ def build_result(conn: Connection, spec: Pipeline, claim: Claim, how: How, why: 
 
 def _read_slices(conn: Connection, line: Line, claim: Claim) -> tuple[Slice, ...]:
     """Read the slices of a claim's epoch, in order."""
-    rows = conn.execute(
-        select(slices.c.slice, slices.c.ranges)
-        .where(slices.c.pipeline == line.pipeline, slices.c.txid == claim.txid, slices.c.epoch == claim.epoch)
-        .order_by(slices.c.slice)
-    ).all()
+    rows = _slices(conn, line.pipeline, claim.txid, claim.epoch).all()
     return tuple(Slice(row.slice, read_ranges(line.topics, row.ranges)) for row in rows)
+
+
+@Prebuilt
+def _slices(pipeline: Param, txid: Param, epoch: Param) -> Executable:
+    return (
+        select(slices.c.slice, slices.c.ranges)
+        .where(slices.c.pipeline == pipeline, slices.c.txid == txid, slices.c.epoch == epoch)
+        .order_by(slices.c.slice)
+    )

@@ -8,7 +8,7 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import Connection, Select, func, select, update
+from sqlalchemy import Connection, Executable, Select, func, select, update
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.errors import Fenced
@@ -16,10 +16,11 @@ from ratchet.ledger import history
 from ratchet.ledger.channel import notify
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.cutoff import Cutoff
+from ratchet.ledger.prebuilt import NOW, Param, Prebuilt
 from ratchet.ledger.rows import Binding, Line, Transaction
 from ratchet.ledger.schema import runs, transactions
 from ratchet.ledger.states import UNFINISHED, State
-from ratchet.ledger.transactions import is_newest, is_row, is_unfinished, move, read_transaction
+from ratchet.ledger.transactions import is_newest, is_row, is_unfinished, move, read_transaction, update_row
 from ratchet.ledger.work import Claim, Run
 from ratchet.protocol import code_versions, decoders
 from ratchet.protocol.deadlines import deadline
@@ -125,20 +126,22 @@ def abandoned(rows: list[Transaction], is_active: IsActive, line: Line, halt: Tr
 
 def bind(conn: Connection, run: Run, claim: Claim) -> None:
     """Remember for ever which transaction this run works on. A run with a request keeps its first."""
-    conn.execute(
-        insert(runs)
-        .values(
-            dag_id=run.dag_id,
-            run_id=run.run_id,
-            clear_number=run.clear_number,
-            pipeline=claim.pipeline,
-            txid=claim.txid,
-            revision=claim.revision,
-            epoch=claim.epoch,
-            claim=claim.number,
-        )
-        .on_conflict_do_nothing()
-    )
+    values = {
+        "dag_id": run.dag_id,
+        "run_id": run.run_id,
+        "clear_number": run.clear_number,
+        "pipeline": claim.pipeline,
+        "txid": claim.txid,
+        "revision": claim.revision,
+        "epoch": claim.epoch,
+        "claim": claim.number,
+    }
+    _insert_binding(conn, values=values)
+
+
+@Prebuilt
+def _insert_binding() -> Executable:
+    return insert(runs).on_conflict_do_nothing()
 
 
 def open_transaction(
@@ -161,36 +164,37 @@ def open_transaction(
     `txn_time` is now, where it is not given; of a compacted topic `term` says until when it is to be read. The caller
     holds the pipeline's lock.
     """
-    found = conn.execute(
-        insert(transactions)
-        .values(
-            pipeline=spec.name,
-            txid=txid,
-            revision=revision,
-            epoch=epoch,
-            state=State.OPEN,
-            claim=1,
-            dag_id=run.dag_id,
-            run_id=run.run_id,
-            clear_number=run.clear_number,
-            lease_until=lease(spec.lease_seconds),
-            deadline=deadline(spec),
-            code_hash=spec.code_hash,
-            asked_code=asked_code,
-            releases=releases,
-            txn_time=txn_time or func.date_trunc("milliseconds", func.clock_timestamp()),
-            tombstones_since=term and term.since,
-            tombstones_kept=term and term.kept,
-            cutoff=cutoff and cutoff.to_json(),
-            accept_loss=accept_loss,
-            **decoders.CURRENT,
-        )
-        .returning(transactions)
-    )
-    row = Transaction.one(found)
+    values = {
+        "pipeline": spec.name,
+        "txid": txid,
+        "revision": revision,
+        "epoch": epoch,
+        "state": State.OPEN,
+        "claim": 1,
+        "dag_id": run.dag_id,
+        "run_id": run.run_id,
+        "clear_number": run.clear_number,
+        "lease_until": lease(spec.lease_seconds),
+        "deadline": deadline(spec),
+        "code_hash": spec.code_hash,
+        "asked_code": asked_code,
+        "releases": releases,
+        "txn_time": txn_time or func.date_trunc("milliseconds", func.clock_timestamp()),
+        "tombstones_since": term and term.since,
+        "tombstones_kept": term and term.kept,
+        "cutoff": cutoff and cutoff.to_json(),
+        "accept_loss": accept_loss,
+        **decoders.CURRENT,
+    }
+    row = Transaction.one(_insert_transaction(conn, values=values))
     code_versions.record(conn, spec, row.code_hash)
     bind(conn, run, row.token)
     return row
+
+
+@Prebuilt
+def _insert_transaction() -> Executable:
+    return insert(transactions).returning(transactions)
 
 
 def take(conn: Connection, spec: Pipeline, row: Transaction, run: Run, *, afresh: bool = False) -> Claim:
@@ -266,23 +270,25 @@ def end(conn: Connection, spec: Pipeline, row: Transaction, *, who: str, why: st
     reason = row.reason or (why if keeps_why else None)
     if halts and reason:
         reason = coded(reason, code)
-    found = conn.execute(
-        update(transactions)
-        .where(is_row(row), transactions.c.claim == row.claim, transactions.c.claim_ended.is_(False))
-        .values(
-            claim_ended=True,
-            failures=failures,
-            halted_at=func.clock_timestamp() if halts else transactions.c.halted_at,
-            reason=reason,
-        )
-        .returning(transactions)
-    )
-    ended = Transaction.one(found)
+    values = {
+        "claim_ended": True,
+        "failures": failures,
+        "halted_at": NOW if halts else transactions.c.halted_at,
+        "reason": reason,
+    }
+    ended = Transaction.one(_end_claim(conn, row.pipeline, row.txid, row.revision, row.claim, values=values))
     said = {"claim": row.claim, "state": row.state, "why": why, "failures": failures}
     history.record(conn, ended, who=who, move="halt" if halts else "end", detail=said)
     if row.state == State.PREPARED:
         notify(conn, row.pipeline)
     return ended
+
+
+@Prebuilt
+def _end_claim(pipeline: Param, txid: Param, revision: Param, claim: Param) -> Executable:
+    return update_row(pipeline, txid, revision).where(
+        transactions.c.claim == claim, transactions.c.claim_ended.is_(False)
+    )
 
 
 @dataclass(frozen=True)

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, cast
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, Executable, select
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.ledger import record_erasures
 from ratchet.ledger.baseline import EVERY_TOPIC, Baseline, Commit, Routes
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import code_versions, slices, transactions
 from ratchet.ledger.states import State
@@ -30,35 +31,55 @@ def record(conn: Connection, spec: Pipeline, code_hash: str) -> None:
         }
         for each in spec.routes or [spec]
     }
-    statement = insert(code_versions).values(pipeline=spec.name, code_hash=code_hash, routes=routes)
-    conn.execute(statement.on_conflict_do_nothing())
+    _insert(conn, spec.name, code_hash, routes)
+
+
+@Prebuilt
+def _insert(pipeline: Param, code_hash: Param, routes: Param) -> Executable:
+    statement = insert(code_versions).values(pipeline=pipeline, code_hash=code_hash, routes=routes)
+    return statement.on_conflict_do_nothing()
 
 
 def load(conn: Connection, pipeline: str, hashes: Collection[str]) -> dict[str, Routes]:
+    return {row.code_hash: row.routes for row in _routes(conn, pipeline, list(hashes))}
+
+
+@Prebuilt
+def _routes(pipeline: Param, hashes: Param) -> Executable:
     c = code_versions.c
-    query = select(c.code_hash, c.routes).where(c.pipeline == pipeline, c.code_hash.in_(hashes))
-    return {row.code_hash: row.routes for row in conn.execute(query)}
+    return select(c.code_hash, c.routes).where(c.pipeline == pipeline, c.code_hash.in_(hashes))
 
 
 def baseline(conn: Connection, spec: Pipeline, txid: int, slice_number: int) -> Baseline | None:
     """Describe the visible result of a slice, or return None if its transaction has none."""
-    t, s = transactions.c, slices.c
-    query = select(transactions).where(
-        t.pipeline == spec.name, t.txid == txid, t.state == State.COMMITTED, ~is_repair_row()
-    )
     rows: list[Transaction] = []
-    for row in Transaction.all(conn.execute(query.order_by(t.revision))):
+    for row in Transaction.all(_commits(conn, spec.name, txid)):
         rows = [row] if row.releases is None else [*rows, row]
     if not rows:
         return None
     known = load(conn, spec.name, {row.code_hash for row in rows})
     commits = (Commit(known.get(row.code_hash), _columns(conn, spec, row), row.decoder_version) for row in rows)
-    same_slice = s.pipeline == spec.name, s.txid == txid, s.epoch == rows[0].epoch, s.slice == slice_number
-    drift, votes = conn.execute(select(s.drift, s.sinks).where(*same_slice)).first() or (None, None)
+    drift, votes = _vote(conn, spec.name, txid, rows[0].epoch, slice_number).first() or (None, None)
     writers = {sink: vote.get("writers", ()) for sink, vote in cast("dict[str, Any]", votes or {}).items()}
     return Baseline(
         tuple(commits), tuple(drift or ()), writers, bool(record_erasures.outdated(conn, spec.name, txid, txid))
     )
+
+
+@Prebuilt
+def _vote(pipeline: Param, txid: Param, epoch: Param, slice_number: Param) -> Executable:
+    s = slices.c
+    same_slice = s.pipeline == pipeline, s.txid == txid, s.epoch == epoch, s.slice == slice_number
+    return select(s.drift, s.sinks).where(*same_slice)
+
+
+@Prebuilt
+def _commits(pipeline: Param, txid: Param) -> Executable:
+    t = transactions.c
+    query = select(transactions).where(
+        t.pipeline == pipeline, t.txid == txid, t.state == State.COMMITTED, ~is_repair_row()
+    )
+    return query.order_by(t.revision)
 
 
 def _columns(conn: Connection, spec: Pipeline, row: Transaction) -> dict[str, dict[str, str]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC
 from functools import partial
 
@@ -38,7 +38,7 @@ from ratchet.ledger.transactions import (
 )
 from ratchet.ledger.work import Claim, clause, turn_of
 from ratchet.logs import get_logger
-from ratchet.protocol import cutoffs, decoders, direct, erasures, orphans, repair, sink_gaps
+from ratchet.protocol import cutoffs, decoders, direct, erasures, orphans, repair, sink_gaps, stricter_decoders
 from ratchet.protocol.applied import newest_applied
 from ratchet.protocol.committers import Committers
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
@@ -62,6 +62,8 @@ class Committed:
 
     txids: tuple[int, ...]
     message: str
+    is_complete: bool = field(default=False, compare=False, repr=False)
+    """Whether the commit saw, under its lock, that there is no destination and no erasure to complete."""
 
 
 @dataclass(frozen=True)
@@ -125,7 +127,9 @@ def commit(
         raise commit_failed(ledger, spec, claim, error) from error
     try:
         # Step 8
-        sent = deliver_pending(ledger, spec, opens) if isinstance(outcome, Committed) else []
+        sent = (
+            deliver_pending(ledger, spec, opens) if isinstance(outcome, Committed) and not outcome.is_complete else []
+        )
     finally:
         # Step 9
         if has_left:
@@ -134,7 +138,7 @@ def commit(
                 orphans.discard_finished(ledger, spec.name)
     if isinstance(outcome, Committed):
         direct.sweep(ledger, spec, opens)
-        if claim.revision:
+        if claim.revision and not outcome.is_complete:
             with suppress(LedgerUnreachable, DBAPIError):
                 # Maintenance repeats this step.
                 sent = [*sent, *erasures.complete(ledger, spec)]
@@ -148,6 +152,7 @@ def _commit(
     # Step 1
     with ledger.begin() as conn:
         row = read_transaction(conn, spec.name, claim.txid, claim.revision)
+        has_gates = bool(spec.gates) or stricter_decoders.applies(conn, spec, row)
     if row.state == State.OPEN and row.revision:
         with ledger.begin() as conn:
             row = read_transaction(conn, spec.name, claim.txid, claim.revision, lock=True)
@@ -159,7 +164,8 @@ def _commit(
         return ended, False
     _check_code(spec, row)
     # Step 2
-    judge(ledger, spec, row)
+    if has_gates:
+        judge(ledger, spec, row)
     if row.revision:
         outcome = _commit_revision(ledger, spec, claim, row.epoch, opens, check_files)
     else:
@@ -457,9 +463,9 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     before = read_line(conn, spec.name)
     assert before is not None, "a foreign key holds each transaction to its pipeline"
     repaired = _check_replaceable(conn, spec, before, row)
-    if steps.behind(conn, before):
-        raise _IsBehind
     awaited = exchanged.sinks_with_destinations(conn, spec.name)
+    if awaited and steps.behind(conn, before):
+        raise _IsBehind
     replaced: list[tuple[Sink, Delta, Touched | Taken | None]] = []
     committers = Committers(conn, spec, row)
     applied: dict[str, Applied] = {}
@@ -486,7 +492,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     cutoffs.check(spec, line)
     if exchanged.sinks_with_destinations(conn, spec.name) != awaited:
         raise _IsAwaited
-    if steps.behind(conn, line):
+    if awaited and steps.behind(conn, line):
         raise _IsBehind
     for sink, of, left in replaced:
         with failing(spec, sink.name), updating_totals(conn, spec, now, sink, of, applied, left):
@@ -510,7 +516,8 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     notify(conn, spec.name)
     how = "replacing the previous result" if row.releases is None else f"with {row.records:,} released dead letters"
     how = f"as a repair of {', '.join(repaired)} only" if repaired else how
-    return Committed((row.txid,), f"{row}: committed, {how}")
+    is_complete = not (awaited or record_erasures.awaits_only_delivery(conn, spec.name))
+    return Committed((row.txid,), f"{row}: committed, {how}", is_complete)
 
 
 def _check_replaceable(conn: Connection, spec: Pipeline, line: Line | None, row: Transaction) -> tuple[str, ...]:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from sqlalchemy import ColumnElement, Connection, func, select
+from sqlalchemy import ColumnElement, Connection, Executable, func, select
 
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
@@ -24,7 +25,13 @@ def deadline(spec: Pipeline) -> ColumnElement[datetime] | None:
 
 def abort_overdue(conn: Connection, pipeline: str) -> list[Transaction]:
     """Abort every epoch that is still OPEN after its deadline. The row lock decides a race with its last vote."""
-    overdue = conn.execute(
+    overdue = _lock_overdue(conn, pipeline)
+    return [_abort(conn, row) for row in Transaction.all(overdue)]
+
+
+@Prebuilt
+def _lock_overdue(pipeline: Param) -> Executable:
+    return (
         select(transactions)
         .where(
             transactions.c.pipeline == pipeline,
@@ -34,7 +41,6 @@ def abort_overdue(conn: Connection, pipeline: str) -> list[Transaction]:
         .order_by(transactions.c.txid)
         .with_for_update()
     )
-    return [_abort(conn, row) for row in Transaction.all(overdue)]
 
 
 def abort_if_overdue(conn: Connection, row: Transaction) -> Transaction | None:

@@ -7,10 +7,11 @@ from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property
 
-from sqlalchemy import Connection, case, func, select
+from sqlalchemy import Connection, Executable, case, func, select
 
 from ratchet.errors import NotRevisable, RecordsLost, ReplayLoss, TopicChanged
 from ratchet.ledger import letters, record_erasures, steps, topic_rows
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import events, losses, ranges, slices, topics, transactions
@@ -319,10 +320,8 @@ class Eligibility:
 
     def _voided(self, txids: Sequence[int]) -> dict[int, bool]:
         """Map each voided transaction to whether it has slices, which an accepted loss does not."""
-        c, s = transactions.c, slices.c
-        count = select(func.count()).where(s.pipeline == c.pipeline, s.txid == c.txid, s.epoch == c.epoch)
-        query = select(c.txid, count.scalar_subquery()).where(c.pipeline == self.spec.name, is_selected(c.txid, txids))
-        return {txid: parts > 0 for txid, parts in self.conn.execute(query.where(c.state == State.VOIDED))}
+        voided = {row.txid: row[1] for row in _voided_between(self.conn, self.spec.name, min(txids), max(txids))}
+        return {txid: voided[txid] > 0 for txid in txids if txid in voided}
 
     def _unreadable(self, txids: Sequence[int]) -> _Findings:
         conn, spec = self.conn, self.spec
@@ -435,3 +434,11 @@ class Eligibility:
 
 _Findings = Iterator[tuple[int, Reason, str]]
 _Rule = Callable[[Sequence[int]], _Findings]
+
+
+@Prebuilt
+def _voided_between(pipeline: Param, first: Param, last: Param) -> Executable:
+    c, s = transactions.c, slices.c
+    count = select(func.count()).where(s.pipeline == c.pipeline, s.txid == c.txid, s.epoch == c.epoch)
+    query = select(c.txid, count.scalar_subquery()).where(c.pipeline == pipeline, c.txid.between(first, last))
+    return query.where(c.state == State.VOIDED)

@@ -6,11 +6,12 @@ import time
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import contextmanager
 
-from sqlalchemy import Connection, func
+from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from ratchet.errors import Refused, StageMismatch
 from ratchet.ledger import destination_gaps, kept, steps, writers
+from ratchet.ledger.prebuilt import NOW
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_line
@@ -145,5 +146,4 @@ def decide(
     if steps.record(conn, row):
         destination_gaps.extend_backlogs(conn, row, applied)
     detail = {"applied": applied, "seconds": round(time.monotonic() - started, 4), **details}
-    now = func.clock_timestamp()
-    move(conn, row, State.COMMITTED, who=row.run_id, why=why, detail=detail, committed_at=now, applied=applied)
+    move(conn, row, State.COMMITTED, who=row.run_id, why=why, detail=detail, committed_at=NOW, applied=applied)

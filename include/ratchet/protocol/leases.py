@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from functools import lru_cache
 
 from sqlalchemy import ColumnElement, func, update
 
@@ -36,6 +37,7 @@ rows of all other pipelines locked.
 """
 
 
+@lru_cache(maxsize=256)
 def lease(seconds: int) -> ColumnElement[datetime]:
     """Return the expiry time of a lease that is granted now."""
     return func.clock_timestamp() + timedelta(seconds=seconds)

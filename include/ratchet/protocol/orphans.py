@@ -11,11 +11,12 @@ from itertools import groupby
 from typing import Any
 
 from psycopg.errors import UndefinedTable
-from sqlalchemy import Connection, Select, exists, select, text
+from sqlalchemy import Connection, Executable, Select, exists, select, text
 from sqlalchemy.exc import OperationalError, ProgrammingError
 
 from ratchet.ledger import kept, writers
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Transaction, WriterRow
 from ratchet.ledger.schema import STAGE_SCHEMA, stages, transactions
 from ratchet.ledger.schema import writers as table
@@ -131,19 +132,13 @@ def discard_finished(ledger: Ledger, pipeline: str) -> int:
 
     The selection depends only on state and needs no commit lock. A locked staging table is left for the next call.
     """
-    is_needed = exists().where(
-        transactions.c.pipeline == stages.c.pipeline,
-        transactions.c.txid == stages.c.txid,
-        transactions.c.epoch == stages.c.epoch,
-        transactions.c.state.in_([State.OPEN, State.PREPARED]),
-    )
     with ledger.begin() as conn:
-        names = conn.execute(select(stages.c.relation).where(stages.c.pipeline == pipeline, ~is_needed)).scalars()
+        names = _finished_stages(conn, pipeline).scalars()
         dropped = 0
         for relation in names.all():
             try:
                 with conn.begin_nested():
-                    conn.execute(text("set local lock_timeout = '200ms'"))
+                    conn.exec_driver_sql("set local lock_timeout = '200ms'")
                     stage.drop(conn, relation)
                 dropped += 1
             except (OperationalError, ProgrammingError):
@@ -151,6 +146,17 @@ def discard_finished(ledger: Ledger, pipeline: str) -> int:
                 continue
         orphans = of_finished_epochs(conn, pipeline)
     return dropped + remove(ledger, orphans)
+
+
+@Prebuilt
+def _finished_stages(pipeline: Param) -> Executable:
+    is_needed = exists().where(
+        transactions.c.pipeline == stages.c.pipeline,
+        transactions.c.txid == stages.c.txid,
+        transactions.c.epoch == stages.c.epoch,
+        transactions.c.state.in_([State.OPEN, State.PREPARED]),
+    )
+    return select(stages.c.relation).where(stages.c.pipeline == pipeline, ~is_needed)
 
 
 def _relation(writer: WriterRow) -> Relation:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from sqlalchemy import Connection, func, insert, literal_column, select
+from sqlalchemy import Connection, Executable, func, insert, literal_column, select
 
 from ratchet.errors import RecordsLost, TopicChanged
 from ratchet.ledger import letters, topic_rows
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import losses, ranges, slices, topics
 from ratchet.ledger.topics import Topics
@@ -91,6 +92,7 @@ def course_of(conn: Connection, line: Line) -> Course:
     return Course(offsets_topics.present(previous, line.topics), ends(conn, line.pipeline, line.source))
 
 
+_INSERT_SLICES = insert(slices)
 MOST_OFFSETS = 2**63 - 1
 """As many as a partition can have."""
 
@@ -229,10 +231,9 @@ def copy_cut(conn: Connection, row: Transaction, before: int) -> None:
 
     Airflow maps slices by position, so a slice of which nothing is left stays as an empty one.
     """
-    mine = (slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == before)
     lost = losses_of(conn, row.pipeline, row.txid)
     conn.execute(
-        insert(slices),
+        _INSERT_SLICES,
         [
             {
                 "pipeline": row.pipeline,
@@ -241,9 +242,15 @@ def copy_cut(conn: Connection, row: Transaction, before: int) -> None:
                 "slice": part.slice,
                 "ranges": without(part.ranges, lost),
             }
-            for part in conn.execute(select(slices.c.slice, slices.c.ranges).where(*mine).order_by(slices.c.slice))
+            for part in _cut(conn, row.pipeline, row.txid, before)
         ],
     )
+
+
+@Prebuilt
+def _cut(pipeline: Param, txid: Param, before: Param) -> Executable:
+    mine = (slices.c.pipeline == pipeline, slices.c.txid == txid, slices.c.epoch == before)
+    return select(slices.c.slice, slices.c.ranges).where(*mine).order_by(slices.c.slice)
 
 
 def cut_of(conn: Connection, row: Transaction, epoch: int) -> list[list[list[int]]]:
@@ -331,12 +338,15 @@ def write_ranges(of: tuple[OffsetRange, ...]) -> list[list[int]]:
 
 def losses_of(conn: Connection, pipeline: str, txid: int) -> list[tuple[int, int, int]]:
     """[(partition, from_offset, until_offset)] of the plan that a person has accepted as lost."""
-    rows = conn.execute(
-        select(losses.c.partition, losses.c.from_offset, losses.c.until_offset).where(
-            losses.c.pipeline == pipeline, losses.c.txid == txid
-        )
-    )
+    rows = _losses(conn, pipeline, txid)
     return [(row.partition, row.from_offset, row.until_offset) for row in rows]
+
+
+@Prebuilt
+def _losses(pipeline: Param, txid: Param) -> Executable:
+    return select(losses.c.partition, losses.c.from_offset, losses.c.until_offset).where(
+        losses.c.pipeline == pipeline, losses.c.txid == txid
+    )
 
 
 def voted_and_gone(conn: Connection, row: Transaction, offsets: TopicOffsets) -> list[OffsetRange]:

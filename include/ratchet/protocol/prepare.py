@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, Executable, func, select
 
+from ratchet.ledger.prebuilt import NOW, Param, Prebuilt
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
@@ -36,10 +37,7 @@ def prepare_if_complete(conn: Connection, spec: Pipeline, row: Transaction) -> P
     A replay that lacks records of a compacted topic is given up instead, and the returned row is ABORTED. The caller
     holds the transaction's lock.
     """
-    conditions = (slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)
-    missing, voted = conn.execute(
-        select(func.count().filter(slices.c.voted_at.is_(None)), func.sum(slices.c.records)).where(*conditions)
-    ).one()
+    missing, voted = _count_votes(conn, row.pipeline, row.txid, row.epoch).one()
     if missing:
         return None
     records = int(voted)
@@ -56,12 +54,18 @@ def prepare_if_complete(conn: Connection, spec: Pipeline, row: Transaction) -> P
         who=row.run_id,
         why="all slices are done",
         detail={"records": records},
-        prepared_at=func.clock_timestamp(),
+        prepared_at=NOW,
         records=records,
     )
     if row.releases is None:
         time_ranges.store_from_votes(conn, row)
     return Prepared(row, records, tuple(_absent_fields(conn, row)))
+
+
+@Prebuilt
+def _count_votes(pipeline: Param, txid: Param, epoch: Param) -> Executable:
+    conditions = (slices.c.pipeline == pipeline, slices.c.txid == txid, slices.c.epoch == epoch)
+    return select(func.count().filter(slices.c.voted_at.is_(None)), func.sum(slices.c.records)).where(*conditions)
 
 
 def _previous_record_count(conn: Connection, row: Transaction) -> int | None:
@@ -79,12 +83,7 @@ def _previous_record_count(conn: Connection, row: Transaction) -> int | None:
 
 def _absent_fields(conn: Connection, row: Transaction) -> list[Absent]:
     """Return the declared fields that no message of the epoch has, ignoring slices without a valid message."""
-    reported = conn.execute(
-        select(slices.c.absent)
-        .where(slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)
-        .where(slices.c.voted_at.is_not(None), slices.c.absent.is_not(None))
-        .order_by(slices.c.slice)
-    ).scalars()
+    reported = _reported_absent(conn, row.pipeline, row.txid, row.epoch).scalars()
     lists = [
         [Absent(column, field, tuple(names)) for column, field, names in absent]
         for absent in reported
@@ -94,3 +93,13 @@ def _absent_fields(conn: Connection, row: Transaction) -> list[Absent]:
         return []
     everywhere = set[str].intersection(*({a.column for a in absent} for absent in lists))
     return [a for a in lists[0] if a.column in everywhere]
+
+
+@Prebuilt
+def _reported_absent(pipeline: Param, txid: Param, epoch: Param) -> Executable:
+    return (
+        select(slices.c.absent)
+        .where(slices.c.pipeline == pipeline, slices.c.txid == txid, slices.c.epoch == epoch)
+        .where(slices.c.voted_at.is_not(None), slices.c.absent.is_not(None))
+        .order_by(slices.c.slice)
+    )

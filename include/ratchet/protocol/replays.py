@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from functools import lru_cache
 
-from sqlalchemy import ColumnElement, Connection, delete, exists, func, or_, select, true, update
+from sqlalchemy import ColumnElement, Connection, Executable, delete, exists, func, or_, select, true, update
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.errors import NotRevisable
 from ratchet.ledger import history
 from ratchet.ledger.cutoff import LATE
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.requests import among, within
 from ratchet.ledger.rows import Line, Replay, Transaction
 from ratchet.ledger.schema import replays, transactions
@@ -176,9 +178,14 @@ def count_queued(conn: Connection, pipeline: str, txids: Sequence[int]) -> int:
 
 def _first_of(conn: Connection, pipeline: str, txids: Sequence[int]) -> Replay | None:
     """Return the oldest queued replay of these transactions that would not supersede a running revision."""
+    return Replay.one_or_none(conn.execute(_first_query(pipeline, tuple(txids))))
+
+
+@lru_cache(maxsize=4)
+def _first_query(pipeline: str, txids: tuple[int, ...]) -> Executable:
     is_free = replays.c.txid.not_in(select(transactions.c.txid).where(*_is_running(pipeline)))
     query = select(replays).where(*_is_queued(pipeline, txids), is_free)
-    return Replay.one_or_none(conn.execute(query.order_by(replays.c.id).limit(1)))
+    return query.order_by(replays.c.id).limit(1)
 
 
 def _is_queued(pipeline: str, txids: Sequence[int]) -> tuple[ColumnElement[bool], ...]:
@@ -255,12 +262,17 @@ def dequeue(conn: Connection, pipeline: str, txid: int) -> tuple[str | None, boo
 
     Returns the requester's code version if the entry was a replay, and its `late` and `accept_loss`.
     """
-    conditions = (replays.c.pipeline == pipeline, replays.c.txid == txid)
-    entry = Replay.one_or_none(conn.execute(delete(replays).where(*conditions).returning(replays)))
+    entry = Replay.one_or_none(_delete_entry(conn, pipeline, txid))
     if entry is None:
         return None, False, False
     code, is_waiting = entry.code_hash if entry.releases is None else None, entry.given_up is None
     return code, entry.late and is_waiting, entry.accept_loss and is_waiting
+
+
+@Prebuilt
+def _delete_entry(pipeline: Param, txid: Param) -> Executable:
+    conditions = (replays.c.pipeline == pipeline, replays.c.txid == txid)
+    return delete(replays).where(*conditions).returning(replays)
 
 
 def _is_waiting(pipeline: str) -> tuple[ColumnElement[bool], ...]:

@@ -92,7 +92,7 @@ def _open(
     txid = original.txid
     original = read_transaction(conn, spec.name, txid, lock=True)
     newest = newest_revision(conn, spec.name, txid)
-    newest = read_transaction(conn, spec.name, txid, newest.revision, lock=True)
+    newest = read_transaction(conn, spec.name, txid, newest.revision, lock=True) if newest.revision else original
     number = newest.revision + 1
     if newest.revision and newest.state in (State.OPEN, State.PREPARED):
         superseded = f"superseded by revision {number}"

@@ -11,17 +11,18 @@ from dataclasses import replace
 from hashlib import sha256
 from typing import Any, cast
 
-from sqlalchemy import Connection, exists, select, update
+from sqlalchemy import Connection, Executable, exists, select, update
 
 from ratchet.destinations.port import Destination, Owner
 from ratchet.errors import RatchetError
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.row_limits import RowLimit, RowLimits
 from ratchet.ledger.rows import DestinationRow, Transaction
 from ratchet.ledger.schema import destinations, slices, transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import is_row
+from ratchet.ledger.transactions import update_row
 from ratchet.logs import get_logger
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
@@ -91,8 +92,13 @@ def pin(conn: Connection, spec: Pipeline, row: Transaction) -> Transaction:
     if any(limit.destination for limit in first) and _has_votes(conn, row):
         # An older release cast those votes without asking the destinations, and a replay must keep their rows.
         limits = replace(limits, alternatives=(tuple(limit for limit in first if not limit.destination),))
-    pinning = update(transactions).where(is_row(row)).values(row_limits=limits.to_json())
-    return Transaction.one(conn.execute(pinning.returning(transactions)))
+    values = {"row_limits": limits.to_json()}
+    return Transaction.one(_update(conn, row.pipeline, row.txid, row.revision, values=values))
+
+
+@Prebuilt
+def _update(pipeline: Param, txid: Param, revision: Param) -> Executable:
+    return update_row(pipeline, txid, revision)
 
 
 def for_release(conn: Connection, spec: Pipeline, reports: Reports | None = None) -> RowLimits:
@@ -127,10 +133,15 @@ def as_committed(conn: Connection, pipeline: str, txid: int) -> RowLimits:
 
 def _committed_parts(conn: Connection, pipeline: str, txid: int) -> list[Transaction]:
     """Return the last committed revision of the whole transaction, followed by its releases."""
+    committed = Transaction.all(_committed(conn, pipeline, txid))
+    return committed[max((index for index, part in enumerate(committed) if part.releases is None), default=0) :]
+
+
+@Prebuilt
+def _committed(pipeline: Param, txid: Param) -> Executable:
     c = transactions.c
     query = select(transactions).where(c.pipeline == pipeline, c.txid == txid, c.state == State.COMMITTED)
-    committed = Transaction.all(conn.execute(query.order_by(c.revision)))
-    return committed[max((index for index, part in enumerate(committed) if part.releases is None), default=0) :]
+    return query.order_by(c.revision)
 
 
 def _combined(parts: Sequence[Transaction]) -> RowLimits:

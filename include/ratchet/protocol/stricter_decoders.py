@@ -6,8 +6,9 @@ ordinary dead letter.
 
 from __future__ import annotations
 
-from sqlalchemy import Connection, func, or_, select
+from sqlalchemy import Connection, Executable, func, or_, select
 
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
@@ -30,11 +31,16 @@ def applies(conn: Connection, spec: Pipeline, row: Transaction) -> bool:
     """Return whether an earlier decoder read the commit that `row` replaces or follows."""
     if not may_apply(spec) or row.releases is not None:
         return False
-    c = transactions.c
-    earlier = (c.txid == row.txid, c.releases.is_(None)) if row.revision else (c.txid < row.txid, c.revision == 0)
-    query = select(c.decoder_version).where(c.pipeline == spec.name, c.state == State.COMMITTED, *earlier)
-    version = conn.execute(query.order_by(c.txid.desc(), c.revision.desc()).limit(1)).scalar()
+    version = _earlier_version(conn, spec.name, row.txid, is_replay=row.revision > 0).scalar()
     return version is not None and version < _VERSION
+
+
+@Prebuilt
+def _earlier_version(pipeline: Param, txid: Param, *, is_replay: bool) -> Executable:
+    c = transactions.c
+    earlier = (c.txid == txid, c.releases.is_(None)) if is_replay else (c.txid < txid, c.revision == 0)
+    query = select(c.decoder_version).where(c.pipeline == pipeline, c.state == State.COMMITTED, *earlier)
+    return query.order_by(c.txid.desc(), c.revision.desc()).limit(1)
 
 
 def objection(conn: Connection, prepared: Prepared) -> Answer | None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from sqlalchemy import ColumnElement, Connection, and_, delete, exists, func, or_, select
+from sqlalchemy import ColumnElement, Connection, Executable, and_, delete, exists, func, or_, select
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.ledger.event_ranges import overlaps_period
 from ratchet.ledger.period import Period
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Line, Prune, Transaction
 from ratchet.ledger.schema import event_ranges, prunes, slices, time_ranges, transactions
 from ratchet.ledger.states import State
@@ -47,14 +48,19 @@ def has_range(spec: Pipeline) -> ColumnElement[bool]:
 
 def store_from_votes(conn: Connection, row: Transaction) -> None:
     """Store the time range of a prepared epoch, unless a slice voted before votes had timestamps."""
+    _insert_from_votes(conn, row.pipeline, row.txid, row.epoch)
+
+
+@Prebuilt
+def _insert_from_votes(pipeline: Param, txid: Param, epoch: Param) -> Executable:
     s = slices.c
     query = (
         select(s.pipeline, s.txid, func.min(s.earliest), func.max(s.latest))
-        .where(s.pipeline == row.pipeline, s.txid == row.txid, s.epoch == row.epoch)
+        .where(s.pipeline == pipeline, s.txid == txid, s.epoch == epoch)
         .group_by(s.pipeline, s.txid)
         .having(func.bool_and((s.records == 0) | s.earliest.is_not(None)))
     )
-    conn.execute(insert(time_ranges).from_select(time_ranges.c.keys(), query).on_conflict_do_nothing())
+    return insert(time_ranges).from_select(time_ranges.c.keys(), query).on_conflict_do_nothing()
 
 
 def prune(conn: Connection, spec: Pipeline, progress: Prune, until: int) -> None:

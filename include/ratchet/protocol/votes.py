@@ -9,13 +9,14 @@ from secrets import randbits
 from typing import Any
 
 from psycopg.errors import UndefinedTable
-from sqlalchemy import Connection, func, select, update
+from sqlalchemy import Connection, Executable, func, select, update
 from sqlalchemy.exc import ProgrammingError
 
 from ratchet.errors import Fenced, NotRevisable, OtherCode, Refused
 from ratchet.ledger import history, kept_schemas, letters, topic_rows, writers
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.fence import check_try, read_slice
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.row_limits import RowLimits
 from ratchet.ledger.rows import SliceRow, Transaction, WriterRow
 from ratchet.ledger.schema import slices
@@ -195,15 +196,20 @@ Voted = tuple[int, int, dict[str, SinkVote]]
 
 def read_votes(conn: Connection, pipeline: str, txid: int, epoch: int) -> list[Voted]:
     """Every vote of an epoch, in slice order."""
-    rows = conn.execute(
+    rows = _votes(conn, pipeline, txid, epoch)
+    return [
+        (row.slice, row.try_number, {name: vote_from_json(said) for name, said in row.sinks.items()}) for row in rows
+    ]
+
+
+@Prebuilt
+def _votes(pipeline: Param, txid: Param, epoch: Param) -> Executable:
+    return (
         select(slices.c.slice, slices.c.try_number, slices.c.sinks)
         .where(slices.c.pipeline == pipeline, slices.c.txid == txid, slices.c.epoch == epoch)
         .where(slices.c.voted_at.is_not(None))
         .order_by(slices.c.slice)
     )
-    return [
-        (row.slice, row.try_number, {name: vote_from_json(said) for name, said in row.sinks.items()}) for row in rows
-    ]
 
 
 def vote_to_json(vote: SinkVote) -> dict[str, Any]:
@@ -219,23 +225,28 @@ def vote_from_json(said: Mapping[str, Any]) -> SinkVote:
 
 def _next_try(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow) -> SliceWork:
     """Fence the tries before, and make the epoch's stages, once; the caller holds the transaction's lock."""
-    found = conn.execute(
-        update(slices)
-        .where(
-            slices.c.pipeline == row.pipeline,
-            slices.c.txid == row.txid,
-            slices.c.epoch == row.epoch,
-            slices.c.slice == current.slice,
-            slices.c.voted_at.is_(None),
-        )
-        .values(try_number=slices.c.try_number + 1, nonce=randbits(63), tried_at=func.clock_timestamp())
-        .returning(slices)
-    )
+    found = _count_try(conn, row.pipeline, row.txid, row.epoch, current.slice, randbits(63))
     taken = SliceRow.one(found)
     stage.create(conn, sinks_of(spec), row)
     said = {"slice": taken.slice, "try": taken.try_number}
     history.record(conn, row, who=row.run_id, move="try", detail=said)
     return _work(conn, spec, row_limits.pin(conn, spec, row), taken)
+
+
+@Prebuilt
+def _count_try(pipeline: Param, txid: Param, epoch: Param, number: Param, nonce: Param) -> Executable:
+    return (
+        update(slices)
+        .where(
+            slices.c.pipeline == pipeline,
+            slices.c.txid == txid,
+            slices.c.epoch == epoch,
+            slices.c.slice == number,
+            slices.c.voted_at.is_(None),
+        )
+        .values(try_number=slices.c.try_number + 1, nonce=nonce, tried_at=func.clock_timestamp())
+        .returning(slices)
+    )
 
 
 def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow) -> SliceWork:
@@ -377,23 +388,30 @@ def _overlap(conn: Connection, sinks: Sequence[Sink], rows: Mapping[str, Rows]) 
 
 
 def _write_vote(conn: Connection, row: Transaction, token: SliceToken, vote: Vote) -> None:
-    written = conn.execute(
-        update(slices)
-        .where(
-            slices.c.pipeline == token.pipeline,
-            slices.c.txid == token.txid,
-            slices.c.epoch == token.epoch,
-            slices.c.slice == token.slice,
-            slices.c.try_number == token.try_number,
-            slices.c.voted_at.is_(None),
-        )
-        .values(voted_at=func.clock_timestamp(), **_vote_columns(vote))
+    written = _store_vote(
+        conn, token.pipeline, token.txid, token.epoch, token.slice, token.try_number, values=_vote_columns(vote)
     )
     if written.rowcount != 1:
         raise Fenced(f"{token.pipeline}: {token}: a newer attempt has taken over the slice")
     sinks = {name: {"rows": s.rows, "checksum": str(s.checksum)} for name, s in vote.sinks.items()}
     said = {"slice": token.slice, "try": token.try_number, "records": vote.records, "sinks": sinks}
     history.record(conn, row, who=vote.application_id, move="vote", detail=said)
+
+
+@Prebuilt
+def _store_vote(pipeline: Param, txid: Param, epoch: Param, number: Param, try_number: Param) -> Executable:
+    return (
+        update(slices)
+        .where(
+            slices.c.pipeline == pipeline,
+            slices.c.txid == txid,
+            slices.c.epoch == epoch,
+            slices.c.slice == number,
+            slices.c.try_number == try_number,
+            slices.c.voted_at.is_(None),
+        )
+        .values(voted_at=func.clock_timestamp())
+    )
 
 
 def _vote_columns(vote: Vote) -> dict[str, Any]:

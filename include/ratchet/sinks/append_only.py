@@ -9,10 +9,11 @@ from decimal import Decimal as Exact
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import sqlalchemy as sa
-from sqlalchemy import ColumnElement, Connection, FromClause, Select, Table, delete, insert, select
+from sqlalchemy import ColumnElement, Connection, Executable, FromClause, Select, Table, delete, select
 from sqlalchemy.dialects.postgresql import ARRAY
 
 from ratchet.ledger.faults import Faults
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.work import OffsetRange
 from ratchet.sinks import catalog, delta, erasures, released, retention
 from ratchet.sinks.catalog import CatalogColumn
@@ -61,21 +62,18 @@ class Kept(Sink, frozen=True):
         return self.noted(of)
 
     def replace(self, conn: Connection, of: Delta, head: int) -> Taken | None:
-        into, columns = self.rows_table, [c.name for c in self.stored]
         taken = self._give_way(conn, of)
         if not (of.rows.writers or of.rows.count):
             return taken
-        copying = insert(into).from_select(columns, delta.select_rows(of.rows, self, *columns))
-        delta.check_count(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
+        delta.check_count(of, self, delta.copy_rows(conn, of.rows, self, self.rows_table))
         return taken
 
     def _give_way(self, conn: Connection, of: Delta) -> Taken | None:
         """Delete the older rows that a revision replaces."""
         if of.release is not None:
             return
-        into = self.rows_table
         with delta.by_index(conn):
-            conn.execute(delete(into).where(into.c._txid == of.txid, *self.mine(into, of.pipeline)))
+            _delete_rows(conn, of.txid, sink=self, pipeline=of.pipeline)
 
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
         return self.noted(of)
@@ -328,3 +326,9 @@ class _Sums:
         index = txid - self._first
         self.rows[index] += rows
         self.checksums[index] = (self.checksums[index] + checksum) % MODULUS
+
+
+@Prebuilt
+def _delete_rows(txid: Param, *, sink: Kept, pipeline: str) -> Executable:
+    table = sink.rows_table
+    return delete(table).where(table.c._txid == txid, *sink.mine(table, pipeline))

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
-import sqlalchemy as sa
-from sqlalchemy import Connection, bindparam, delete, insert, select
+from sqlalchemy import Connection, Executable, bindparam, delete, insert, select
 from sqlalchemy.dialects import postgresql
-from sqlalchemy.schema import CreateColumn, DropTable
+from sqlalchemy.schema import CreateColumn
 
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.replication import set_full_identity
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import STAGE_SCHEMA, stages
@@ -20,6 +20,7 @@ from ratchet.ledger.work import Relation
 from ratchet.sinks import delta, hidden
 from ratchet.sinks.port import Sink
 
+_INSERT = insert(stages)
 _MADE = select(stages.c.sink, stages.c.relation).filter_by(
     **{name: bindparam(name) for name in ("pipeline", "txid", "epoch")}
 )
@@ -45,7 +46,7 @@ def create(conn: Connection, sinks: Sequence[Sink], row: Transaction) -> None:
         conn.exec_driver_sql(f"CREATE TABLE {STAGE_SCHEMA}.{name} ({_columns(sink)})")
         set_full_identity(conn, (STAGE_SCHEMA, relation))
         values = {"pipeline": row.pipeline, "txid": row.txid, "epoch": row.epoch}
-        conn.execute(insert(stages), {**values, "sink": sink.name, "relation": relation})
+        conn.execute(_INSERT, {**values, "sink": sink.name, "relation": relation})
 
 
 @lru_cache(maxsize=256)
@@ -68,8 +69,13 @@ def relations(conn: Connection, sinks: Sequence[Sink], row: Transaction) -> dict
 def drop(conn: Connection, relation: str) -> None:
     """Discard one stage by its exact name, together with its row in the ledger."""
     # Another commit may be dropping it at this moment: PostgreSQL, not a look beforehand, must see that it is gone.
-    conn.execute(DropTable(sa.Table(relation, sa.MetaData(), schema=STAGE_SCHEMA), if_exists=True))
-    conn.execute(delete(stages).where(stages.c.relation == relation))
+    conn.exec_driver_sql(f"DROP TABLE IF EXISTS {STAGE_SCHEMA}.{conn.dialect.identifier_preparer.quote(relation)}")
+    _forget(conn, relation)
+
+
+@Prebuilt
+def _forget(relation: Param) -> Executable:
+    return delete(stages).where(stages.c.relation == relation)
 
 
 def _made(conn: Connection, row: Transaction) -> dict[str, str]:

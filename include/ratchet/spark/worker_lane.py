@@ -20,6 +20,7 @@ from ratchet.sinks.writer import Into, Writer, Written, vote_for
 from ratchet.spark.data_types import data_type
 from ratchet.spark.intake import Intake
 from ratchet.spark.tally import Tally
+from ratchet.spark.tasks import is_connect
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -121,9 +122,11 @@ def rows_of(source: DataFrame, task: SinkRowsTask) -> DataFrame:
 
 def run(source: DataFrame, task: WriteTask) -> tuple[dict[str, SinkVote], Tally]:
     """Run the job over part numbers or records. The votes name only the writers of attempts that Spark accepted."""
-    reports = source.mapInArrow(checked(task, task.spec), _REPORT).collect()
-    writes = [json.loads(r.written) for r in reports]
+    job = source.mapInArrow(checked(task, task.spec), _REPORT)
+    # With Spark Connect, `collect` takes another round trip to read a setting.
+    reports = job.toArrow().to_pylist() if is_connect(job.sparkSession) else job.collect()
+    writes = [json.loads(r["written"]) for r in reports]
     votes: dict[str, SinkVote] = {}
     for sink in sinks_of(task.spec):
         votes[sink.name] = vote_for(Written(*written[sink.name]) for written in writes if sink.name in written)
-    return votes, Tally.sum(r.tally for r in reports)
+    return votes, Tally.sum(r["tally"] for r in reports)

@@ -11,6 +11,7 @@ from functools import cache
 from hashlib import sha256
 from inspect import get_annotations
 from typing import Any, cast
+from weakref import finalize
 
 from pydantic import BaseModel
 
@@ -50,9 +51,20 @@ _ORIGINAL_FIELDS = {
 }
 """The optional fields that version 0.1.0 hashed even at their defaults, by class name. Never add a new field here."""
 
+_hashes: dict[int, str] = {}
+"""By the id of each live spec. Specs are frozen, but an attribute would survive `model_copy`."""
+
 
 def plan_hash(pipeline: BaseModel) -> str:
     """Hash the fields that affect results, omitting those added since version 0.1.0 while they have their default."""
+    key = id(pipeline)
+    if key not in _hashes:
+        finalize(pipeline, _hashes.pop, key, "")
+        _hashes[key] = _compute(pipeline)
+    return _hashes[key]
+
+
+def _compute(pipeline: BaseModel) -> str:
     parts = {name: getattr(pipeline, name) for name in _PIPELINE_FIELDS}
     document = pipeline.model_dump_json(include=_PIPELINE_FIELDS, exclude=_exclusions(parts) | _omitted(pipeline))
     return sha256(document.encode()).hexdigest()[:16]

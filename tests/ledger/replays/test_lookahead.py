@@ -100,6 +100,22 @@ def test_ended_run_commits_nothing_more(box):
     assert box.replayed() == [1, 2]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_vacuumed", [False, True])
+def test_summarizes_replayed_rows_without_waiting_for_a_vacuum(box, monkeypatch, is_vacuumed):
+    monkeypatch.setattr("ratchet.operate.runs.runner._SUMMARIZE_COMMITS", 3)
+    runner, table, index = backfill(box), 'ratchet_delta."public.sales"', 'ratchet_delta."public.sales_txid"'
+    with box._ledger.begin() as conn:
+        conn.exec_driver_sql(f"select brin_desummarize_range('{index}', 0)")
+    with box._ledger.begin() as conn:
+        if is_vacuumed:
+            conn.exec_driver_sql(f"lock table {table} in share update exclusive mode")
+        work(box, runner, box.process)
+        unsummarized = conn.exec_driver_sql(f"select brin_summarize_new_values('{index}')").scalar()
+    assert unsummarized == int(is_vacuumed)
+    assert box.values() == [CORRECT] * 6
+
+
 def transaction(txid, slices):
     return Begun(Claim("sales", txid, 1, 1), tuple(map(partial(Slice, ranges=()), range(slices))), "replayed", "")
 

@@ -63,7 +63,7 @@ PLANTS = [
     plant(
         "where an interval ends is not looked for again though another run has planned",
         "protocol/allocate.py",
-        " or (offsets.wanted is not None and current != kafka.known)",
+        " or (is_searched and current != kafka.known)",
         "",
         layers=("ledger",),
     ),

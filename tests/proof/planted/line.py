@@ -26,8 +26,8 @@ PLANTS = [
         "        if False:\n            return NothingToDo",
         (
             "protocol/votes.py",
-            "            slices.c.slice == current.slice,\n            slices.c.voted_at.is_(None),\n",
-            "            slices.c.slice == current.slice,\n",
+            "            slices.c.slice == number,\n            slices.c.voted_at.is_(None),\n",
+            "            slices.c.slice == number,\n",
         ),
     ),
     plant(
@@ -41,7 +41,7 @@ PLANTS = [
         "ledger/fence.py",
         "    if current.try_number != token.try_number:",
         "    if False:",
-        ("protocol/votes.py", "            slices.c.try_number == token.try_number,\n", ""),
+        ("protocol/votes.py", "            slices.c.try_number == try_number,\n", ""),
     ),
     plant(
         "the last vote counts one slice too few",
@@ -168,18 +168,17 @@ PLANTS = [
     plant(
         "a stage is discarded while its epoch is prepared",
         "protocol/orphans.py",
-        "        transactions.c.state.in_([State.OPEN, State.PREPARED]),\n    )\n    with ledger.begin()",
-        "        transactions.c.state == State.OPEN,\n    )\n    with ledger.begin()",
+        "        transactions.c.state.in_([State.OPEN, State.PREPARED]),\n    )\n    return select(stages",
+        "        transactions.c.state == State.OPEN,\n    )\n    return select(stages",
     ),
     plant(
         "stages are discarded by the beginning of their names",
         "sinks/stage.py",
-        "    conn.execute(DropTable(sa.Table(relation, sa.MetaData(), schema=STAGE_SCHEMA), if_exists=True))\n"
-        "    conn.execute(delete(stages).where(stages.c.relation == relation))",
+        "    _forget(conn, relation)",
         '    prefix = relation.rsplit("_", 2)[0]\n'
         '    found = select(stages.c.relation).where(stages.c.relation.like(prefix + "%"))\n'
         "    for name in conn.execute(found).scalars().all():\n"
-        "        conn.execute(DropTable(sa.Table(name, sa.MetaData(), schema=STAGE_SCHEMA), if_exists=True))\n"
+        "        conn.exec_driver_sql(f'DROP TABLE IF EXISTS {STAGE_SCHEMA}.\"{name}\"')\n"
         "        conn.execute(delete(stages).where(stages.c.relation == name))",
     ),
     plant(
@@ -197,7 +196,7 @@ PLANTS = [
     plant(
         "a revision leaves the older rows of an Append",
         "sinks/append_only.py",
-        "            conn.execute(delete(into).where(into.c._txid == of.txid, *self.mine(into, of.pipeline)))\n",
+        "            _delete_rows(conn, of.txid, sink=self, pipeline=of.pipeline)\n",
         "            pass\n",
     ),
     plant(

@@ -174,8 +174,8 @@ PLANTS = [
     plant(
         "a gate divides by the records of a transaction that has none",
         "protocol/gate_kinds.py",
-        "        ratio = dead / of.records if of.records else 0.0",
-        "        ratio = dead / of.records",
+        "        ratio = dead / records if records else 0.0",
+        "        ratio = dead / records",
     ),
     plant(
         "a deletion deletes what has a greater order",

@@ -60,7 +60,7 @@ RECORDS = [Record({"cents": -(7**n), "at": f"2025-03-0{n + 1}T23:30:00Z"}, name)
 FIRST, SECOND, ERASED = {1: [0, 1, 2]}, {2: [3, 4, 5]}, {1: [1], 2: [3, 5]}
 """Offsets by txid."""
 BOTH = FIRST | SECOND
-WRITES = re.compile(r"(COPY|INSERT|UPDATE|DELETE) ratchet\.(kept_|record_erasures|event_ranges)|kept\.store: COPY ends")
+WRITES = re.compile(r"(INSERT|UPDATE|DELETE) ratchet\.(kept_|record_erasures|event_ranges)")
 
 
 class Payments(Sandbox):
@@ -148,7 +148,7 @@ SCENARIOS = {
         Payments.commit,
         [(FIRST, FIRST), (BOTH, BOTH)],
         [
-            "COPY ratchet.kept_chunks",
+            "INSERT ratchet.kept_chunks",
             "cast_vote: COMMIT",
             "DELETE ratchet.kept_chunks",
             "INSERT ratchet.kept_manifests",

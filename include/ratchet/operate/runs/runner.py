@@ -35,11 +35,15 @@ from ratchet.protocol.commit import Committed, commit, move_on
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.protocol.plan import MOST_OFFSETS, end_of_interval
 from ratchet.protocol.sizing import RecordSize
+from ratchet.sinks import summaries
 from ratchet.sinks.schema import validation
 from ratchet.source.offsets import KnownLogs
 from ratchet.spec.pipeline import Pipeline
 
 _MAX_IDLE_ROUNDS = 20
+_PROGRESS_LINES = 20
+"""How many times a run counts its queued replays for the log."""
+_SUMMARIZE_COMMITS = 20
 _PROBE_SECONDS = 1
 """How often a run that works ahead checks that no migration has outdated its spec."""
 _END_OF_TIME = datetime(9999, 1, 1, tzinfo=UTC)
@@ -147,9 +151,11 @@ class Runner:
             lookahead = lookahead if lookahead and is_safe(conn, self.spec) else None
         idle_rounds, commits, ahead = 0, 0, list[Begun]()
         probed_at = monotonic()
+        reread: Request | None = None
         while idle_rounds < _MAX_IDLE_ROUNDS:
             idle_rounds += 1
-            if (request := self._stored()).attempt != attempt:
+            request, reread = reread or self._stored(), None
+            if request.attempt != attempt:
                 raise Fenced(f"{self.spec.name}: attempt {request.attempt} of this task has taken over")
             if request.ended_at:
                 ahead.clear()
@@ -166,7 +172,7 @@ class Runner:
                             break
                         lookahead.start(following)
                         ahead.append(following)
-                    self._commit(request, begun.claim, opens)
+                    reread = self._commit(request, begun.claim, opens, commits)
                 except Fenced as error:
                     # An overlapping attempt of this task shares its claims.
                     get_logger().warning(str(error))
@@ -175,6 +181,7 @@ class Runner:
                 idle_rounds, commits = 0, commits + 1
                 if not ahead:
                     between()
+                    reread = None
                 continue
             request = self._stored()
             with self.ledger.snapshot() as conn:
@@ -292,17 +299,21 @@ class Runner:
             return progress.pending == (claim.txid,) and not progress.is_loading
         return not progress.pending and request.is_loaded(claim.txid)
 
-    def _commit(self, request: Request, claim: Claim, opens: Open) -> None:
+    def _commit(self, request: Request, claim: Claim, opens: Open, commits: int) -> Request | None:
+        """Commit and end a claim. Returns the stored request if there was a database transaction to read it in."""
         log, started = get_logger(), monotonic()
         outcome = commit(self.ledger, self.spec, claim, opens, partial(self.kafka_offsets, None))
         log.info(outcome.message)
         if not isinstance(outcome, Committed):
-            return
+            return None
         log.info(f"The commit and any deliveries took {monotonic() - started:.2f} s.")
+        if claim.revision and (commits + 1) % _SUMMARIZE_COMMITS == 0:
+            summaries.summarize(self.ledger, self.spec)
         with self.ledger.begin() as conn:
             row = read_transaction(conn, claim.pipeline, claim.txid, claim.revision, lock=True)
             if row.claim == claim.number and not row.claim_ended:
                 claims.end(conn, self.spec, row, who=str(self.run), why="the run has finished it")
-            if claim.revision:
+            if claim.revision and commits % (len(request.txids) // _PROGRESS_LINES + 1) == 0:
                 queued = replays.count_queued(conn, self.spec.name, request.txids)
                 log.info(f"Replays not started yet: {queued:,} of {len(request.txids):,}.")
+            return requests.of_run(conn, self.spec.name, self.run)

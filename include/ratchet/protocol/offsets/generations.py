@@ -13,11 +13,12 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
 
-from sqlalchemy import Connection, delete, func, insert, literal_column, select, update
+from sqlalchemy import Connection, Executable, delete, func, insert, literal_column, select, update
 from sqlalchemy.dialects.postgresql import insert as upsert
 
 from ratchet.errors import Repartitioned
 from ratchet.ledger import steps, topic_rows
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import heads, leader_epochs, pipelines, ranges, sources, topics, transactions
 from ratchet.ledger.topics import Topics, number_of
@@ -120,16 +121,21 @@ def _pause_if_detached(conn: Connection, spec: Pipeline) -> None:
 
 def lineages(conn: Connection, pipeline: str, source: int) -> Lineages:
     """Return the leader epochs that planning has recorded for a generation."""
-    c = leader_epochs.c
-    rows = conn.execute(
-        select(c.partition, c.leader_epoch, c.from_offset)
-        .where(c.pipeline == pipeline, c.source == source)
-        .order_by(c.partition, c.leader_epoch)
-    )
+    rows = _leader_epochs(conn, pipeline, source)
     result: Lineages = {}
     for partition, epoch, start in rows:
         result[partition] = (*result.get(partition, ()), (epoch, start))
     return result
+
+
+@Prebuilt
+def _leader_epochs(pipeline: Param, source: Param) -> Executable:
+    c = leader_epochs.c
+    return (
+        select(c.partition, c.leader_epoch, c.from_offset)
+        .where(c.pipeline == pipeline, c.source == source)
+        .order_by(c.partition, c.leader_epoch)
+    )
 
 
 def known(conn: Connection, line: Line) -> Known:
@@ -167,8 +173,12 @@ def truncated_logs(previous: Mapping[int, int], offsets: TopicOffsets) -> dict[i
 
 def source_of(conn: Connection, pipeline: str, txid: int) -> int:
     """Return the generation that a transaction's ranges belong to."""
-    query = select(func.max(ranges.c.source)).where(ranges.c.pipeline == pipeline, ranges.c.txid == txid)
-    return conn.execute(query).scalar_one()
+    return _source(conn, pipeline, txid).scalar_one()
+
+
+@Prebuilt
+def _source(pipeline: Param, txid: Param) -> Executable:
+    return select(func.max(ranges.c.source)).where(ranges.c.pipeline == pipeline, ranges.c.txid == txid)
 
 
 def ends(conn: Connection, pipeline: str, source: int) -> dict[int, int] | None:
@@ -245,12 +255,16 @@ def _repartitioning_remedy(spec: Pipeline) -> str:
 
 def window(conn: Connection, pipeline: str, txid: int) -> tuple[int, int | None]:
     """Return the half-open range of txids around `txid` within which each key stays in one partition."""
-    c = sources.c
-    begun = select(c.first_txid).where(c.pipeline == pipeline, c.first_txid.is_not(None), c.cause != Cause.CUT)
-    firsts = conn.execute(begun).scalars().all()
+    firsts = _first_txids(conn, pipeline).scalars().all()
     return max(first for first in firsts if first <= txid), min(
         (first for first in firsts if first > txid), default=None
     )
+
+
+@Prebuilt
+def _first_txids(pipeline: Param) -> Executable:
+    c = sources.c
+    return select(c.first_txid).where(c.pipeline == pipeline, c.first_txid.is_not(None), c.cause != Cause.CUT)
 
 
 def _skipped_generation(conn: Connection, line: Line) -> int | None:

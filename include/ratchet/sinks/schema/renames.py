@@ -10,9 +10,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from psycopg import sql
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, Executable, select
 
 from ratchet.errors import NotMigrated
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import targets, transactions
 from ratchet.ledger.states import State
@@ -43,9 +44,14 @@ def from_rules(rules: Mapping[str, Any] | None) -> list[Rename]:
 def load(conn: Connection, pipeline: str, sink: Sink) -> list[Rename]:
     """Return the renames of a sink's table, if the pipeline owns it."""
     schema, name = sink.table
+    return from_rules(_rules(conn, pipeline, schema, name).scalar_one_or_none())
+
+
+@Prebuilt
+def _rules(pipeline: Param, schema: Param, name: Param) -> Executable:
     c = targets.c
     conditions = (c.pipeline == pipeline, c.schema == schema, c.name == name)
-    return from_rules(conn.execute(select(c.fold).where(*conditions)).scalar_one_or_none())
+    return select(c.fold).where(*conditions)
 
 
 def translated(rules: Mapping[str, Any], new_renames: Sequence[Rename]) -> dict[str, Any]:
