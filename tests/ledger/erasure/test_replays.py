@@ -22,7 +22,7 @@ from ratchet import (
     Table,
 )
 from ratchet.cli import app
-from ratchet.errors import Fenced, IllegalMove, NotRevisable, Refused, ReplayLoss, StageMismatch
+from ratchet.errors import Fenced, IllegalMove, IncompleteRead, NotRevisable, Refused, ReplayLoss, StageMismatch
 from ratchet.ledger import kept, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.operate import preview_ranges
@@ -228,7 +228,9 @@ def test_unfinished_revision_is_fenced(box, action, step):
         box.erase_records(customer=ALICE)
         return original(*arguments)
 
-    with patch.object(sandbox, step, erase_first), pytest.raises((Fenced, Refused)):
+    # A replay's job meets the changed manifest before it meets the fence.
+    expected = IncompleteRead if (action, step) == ("replay", "process_slice") else (Fenced, Refused)
+    with patch.object(sandbox, step, erase_first), pytest.raises(expected):
         getattr(box, action)(1)
     box.commit()
     assert box.ids("orders") == [2] and not box.tables_with(ALICE) and not box.pending() and box.verify() == []
