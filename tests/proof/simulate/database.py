@@ -154,7 +154,8 @@ class Database:
 
     def _copy(self, saved: Saved) -> None:
         query = sql.SQL("insert into {} overriding system value table {}")
-        self._conn.execute("delete from ratchet.destinations where pipeline = %s", [NAME])
+        # Registering a destination has already written to the ledger.
+        self._conn.execute(self._empty)
         copies = [query.format(self._tables[name], sql.Identifier(saved.schema, name)) for name in saved.tables]
         self._conn.execute(sql.SQL("; ").join(copies))
 
