@@ -8,6 +8,7 @@ import sys
 from types import FrameType
 
 _PLUMBING = {
+    "ledger.prebuilt.Prebuilt.__call__",
     "ledger.connection.Ledger.begin",
     "ledger.connection.Ledger._begin",
     "ledger.connection.Ledger.snapshot",
