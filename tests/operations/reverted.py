@@ -37,9 +37,9 @@ FAULTS = {
         plant(
             "a replay restores the erased rows of a sink that was replaced",
             "protocol/eligibility.py",
-            "erasures.affected_txids(self.conn, self.spec.name, txids[0], txids[-1])",
+            "erasures.affected_txids(*span)",
             "{txid for sink in sinks_of(self.spec) "
-            "for txid in erasures.sums_by_txid(self.conn, self.spec.name, sink.table, txids[0], txids[-1])}",
+            "for txid in erasures.sums_by_txid(self.conn, self.spec.name, sink.table, first, last)}",
         ),
         seed=21,
     ),

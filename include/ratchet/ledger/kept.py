@@ -53,8 +53,8 @@ class Totals:
 
 
 def manifest(conn: Connection, pipeline: str, txid: int) -> Manifest | None:
-    row = conn.execute(_MANIFEST, {"pipeline": pipeline, "txid": txid}).first()
-    return None if row is None else Manifest(pipeline, txid, Contents.from_json(row._asdict()), row.kept_at)
+    row = conn.execute(_MANIFEST, {"pipeline": pipeline, "txid": txid}).mappings().first()
+    return None if row is None else Manifest(pipeline, txid, Contents.from_json(dict(row)), row["kept_at"])
 
 
 def manifests(conn: Connection, pipeline: str, first: int = 1, last: int | None = None) -> Iterator[Manifest]:

@@ -8,6 +8,9 @@ Each step is one database transaction:
 4. Under the pipeline's lock, insert the manifests of those that were not erased or kept by a replay meanwhile.
 """
 
+# PyArrow has no type information.
+# pyright: reportUnknownMemberType=false, reportUnknownParameterType=false
+# pyright: reportUnknownArgumentType=false, reportUnknownVariableType=false
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -16,7 +19,7 @@ from dataclasses import replace
 from functools import cache
 from time import monotonic
 
-import pyarrow as pa
+import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]: it has none
 from sqlalchemy import Connection, select
 
 from ratchet.errors import BrokenBatch, Locked, RatchetError, UnknownTopic

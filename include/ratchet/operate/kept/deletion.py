@@ -49,7 +49,7 @@ def expire(ledger: Ledger, spec: Pipeline, seconds: float = 10.0) -> Iterator[st
             last = expired_until(conn, spec, first, candidates[-1].txid if candidates else first)
             if held := _in_use(conn, spec.name) & Txids.between(first, last):
                 last, note = held.first - 1, f"waits for transaction {held.first}, because {_WAITING}"
-            batch = _delete(conn, spec.name, first, last) if first <= last else []
+            batch = _delete(conn, spec.name, first, last) if first <= last else list[Manifest]()
         if not batch:
             break
         deleted |= Txids.of(each.txid for each in batch)

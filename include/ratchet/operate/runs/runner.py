@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import partial
 from time import monotonic
 
@@ -17,7 +17,7 @@ from sqlalchemy import func
 from ratchet.errors import Fenced, IllegalMove, RatchetError
 from ratchet.ledger import migrations, requests, schema
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
+from ratchet.ledger.period import END_OF_TIME, Period
 from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.states import State
@@ -46,8 +46,6 @@ _PROGRESS_LINES = 20
 _SUMMARIZE_COMMITS = 20
 _PROBE_SECONDS = 1
 """How often a run that works ahead checks that no migration has outdated its spec."""
-_END_OF_TIME = datetime(9999, 1, 1, tzinfo=UTC)
-"""A record of any interval may have an event time in a backfill's period."""
 _LEFT_TO_OTHERS = (Skip.ADOPTED, Skip.COMMITTED_BY_ANOTHER, Skip.REPLAY_WAITS, Skip.COMMITTED_BEFORE)
 
 
@@ -223,7 +221,8 @@ class Runner:
     def _claim_next(self, request: Request, busy: tuple[Claim, ...] = ()) -> Begun | Skipped:
         end = request.period_end if request.kind in ("backfill", "load") else None
         if request.kind == "backfill" and self.spec.event_time:
-            end = _END_OF_TIME
+            # A record of any interval may have an event time in the period.
+            end = END_OF_TIME
         return self._begin(end, drains=request.kind == "load", for_request=True, busy=busy)
 
     def _claim_ahead(self, request: Request, busy: list[Begun]) -> Begun | None:

@@ -9,7 +9,7 @@ from sqlalchemy import Connection, select
 
 from ratchet.errors import GONE, RatchetError, RecordsLost, TombstonesLost
 from ratchet.ledger import kept
-from ratchet.ledger.period import Period
+from ratchet.ledger.period import END_OF_TIME, Period
 from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import slices, transactions
@@ -25,7 +25,6 @@ from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
 _WARNING = "WARNING: Kafka was not checked for unloaded records of these dates, and none were loaded"
-_END_OF_TIME = datetime(9999, 1, 1, tzinfo=UTC)
 _LOSS_CODES = frozenset(error.code for error in (*GONE, TombstonesLost))
 
 
@@ -33,7 +32,7 @@ def is_optional(conn: Connection, spec: Pipeline, period: Period) -> bool:
     """Return whether the kept records reach the period. A Backfill of later dates has nothing to do but load."""
     if next(kept.manifests(conn, spec.name), None) is None or (line := read_line(conn, spec.name)) is None:
         return False
-    later = overlapping(conn, spec, line, Period(period.start, max(period.end, _END_OF_TIME)))
+    later = overlapping(conn, spec, line, Period(period.start, max(period.end, END_OF_TIME)))
     return bool(offline.kept_among(conn, spec.name, later.committed))
 
 
