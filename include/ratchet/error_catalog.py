@@ -344,7 +344,7 @@ EXPLAINED = (
     Explanation(
         errors.KeptRecordsDamaged,
         "A chunk of a transaction's kept records is missing or damaged.",
-        "A replay or preview reads kept records that do not match their manifest. It does not fall back to Kafka.",
+        "A replay or preview reads kept records that do not match their manifest; it does not fall back to Kafka.",
         _NOTHING,
         (
             "Run `ratchet verify NAME` to find all damaged transactions.",

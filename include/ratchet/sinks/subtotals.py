@@ -13,11 +13,11 @@ Functions that write need the rows lock.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import sqlalchemy as sa
 from sqlalchemy import CTE, ColumnElement, Connection, FromClause, Select, Table, func, select
@@ -25,9 +25,6 @@ from sqlalchemy.exc import DataError, IntegrityError
 
 from ratchet.sinks.bulk_merge import disabled_plans
 from ratchet.sinks.keys import same_keys, txid_of_key
-
-if TYPE_CHECKING:
-    from ratchet.sinks.accumulate import Accumulate
 
 LEVEL_STEP = 2**56
 FANOUT = 8
@@ -42,6 +39,23 @@ _END = sa.bindparam("_end", type_=sa.BigInteger)
 """The txid after the head."""
 _REVISED = sa.bindparam("_revised", type_=sa.BigInteger)
 Query = Select[*tuple[Any, ...]]
+
+
+class Aggregates(Protocol):
+    """The members of an Accumulate that subtotals need."""
+
+    @property
+    def delta(self) -> Table: ...
+
+    @property
+    def key_names(self) -> list[str]: ...
+
+    @property
+    def measures(self) -> list[str]: ...
+
+    def merge_measure(self, measure: ColumnElement[Any]) -> ColumnElement[Any]: ...
+
+    def reduced(self, deltas: FromClause, names: Sequence[str]) -> Query: ...
 
 
 def _number(value: int) -> ColumnElement[int]:
@@ -92,7 +106,7 @@ def discard(conn: Connection, deltas: Table, first: int, last: int) -> None:
 
 
 def recompute(
-    conn: Connection, sink: Accumulate, result: Table, keys: Table, same_key: ColumnElement[bool], txid: int, head: int
+    conn: Connection, sink: Aggregates, result: Table, keys: Table, same_key: ColumnElement[bool], txid: int, head: int
 ) -> None:
     """Insert the keys' totals into `result` for a revision of `txid`, and store the missing subtotals."""
     reading, storing = _statements(sink, result, keys, same_key, _levels(head))
@@ -107,7 +121,7 @@ def recompute(
 
 @lru_cache(maxsize=128)
 def _statements(
-    sink: Accumulate, result: Table, keys: Table, same_key: ColumnElement[bool], levels: tuple[_Level, ...]
+    sink: Aggregates, result: Table, keys: Table, same_key: ColumnElement[bool], levels: tuple[_Level, ...]
 ) -> tuple[Query, Query]:
     """Build the statement without and with the storing of subtotals, which can take longer than running it."""
     deltas, indexed, names = sink.delta, txid_of_key(sink.delta), [*sink.key_names, *sink.measures]
@@ -126,7 +140,7 @@ def _statements(
 
 
 def _search(
-    sink: Accumulate, level: _Level, same_key: ColumnElement[bool], start: ColumnElement[int], end: ColumnElement[int]
+    sink: Aggregates, level: _Level, same_key: ColumnElement[bool], start: ColumnElement[int], end: ColumnElement[int]
 ) -> Query:
     """Select a key's rows of one level, from transaction `start` until before `end`."""
     deltas, indexed, offset = sink.delta, txid_of_key(sink.delta), _number(level.offset)
@@ -136,7 +150,7 @@ def _search(
     return rows.offset(_number(0))
 
 
-def _history(sink: Accumulate, keys: Table, same_key: ColumnElement[bool], levels: tuple[_Level, ...]) -> FromClause:
+def _history(sink: Aggregates, keys: Table, same_key: ColumnElement[bool], levels: tuple[_Level, ...]) -> FromClause:
     """Select rows that include each delta of a key once. Each level is searched where the higher ones have none."""
     uncovered = func.int8multirange(func.int8range(_number(0), _END))
     parts: list[CTE] = []
@@ -151,7 +165,7 @@ def _history(sink: Accumulate, keys: Table, same_key: ColumnElement[bool], level
     return sa.union_all(*map(select, parts)).add_cte(*parts, nest_here=True).lateral("_history")
 
 
-def _missing(sink: Accumulate, rows: FromClause, level: _Level) -> Query:
+def _missing(sink: Aggregates, rows: FromClause, level: _Level) -> Query:
     """Select a level's new subtotals, except in the revised block, which the next replay is likely to change."""
     keys, size = rows.c[*sink.key_names], _number(level.size)
     block, measures = rows.c._txid // size, map(sink.merge_measure, rows.c[*sink.measures])
@@ -163,7 +177,7 @@ def _missing(sink: Accumulate, rows: FromClause, level: _Level) -> Query:
     )
 
 
-def damaged(conn: Connection, sink: Accumulate, since: int, head: int) -> Iterator[tuple[int, int]]:
+def damaged(conn: Connection, sink: Aggregates, since: int, head: int) -> Iterator[tuple[int, int]]:
     """Yield the first and last txid of each block from `since` on whose subtotals differ from its deltas."""
     deltas, indexed, stored = sink.delta, txid_of_key(sink.delta), sink.delta.alias("_stored")
     for level in _levels(head):
