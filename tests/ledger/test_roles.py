@@ -233,12 +233,14 @@ def test_the_readers_role_reads_every_sink_and_the_whole_ledger_but_no_stage(gra
         transact(ledger, "run")
         prepare(ledger, LINE, start(ledger, LINE, Log(), "run", 1))
     with psycopg.connect(granted.url(granted.reader)) as conn:
-        of_ledger = [name for name in metadata.tables if not name.startswith(("ratchet_delta.", "ratchet.chunks"))]
+        hidden = "ratchet_delta.", "ratchet.chunks", "ratchet.kept_chunks"
+        of_ledger = [name for name in metadata.tables if not name.startswith(hidden)]
         for name in ("rows", "totals", "latest", "archive.rows", "ratchet.dead_letters", *of_ledger):
             conn.execute(sql.SQL("select * from {}").format(sql.Identifier(*name.split("."))))
         (stage,) = conn.execute("select relation from ratchet.stages where sink = 'rows'").fetchone()
     reading = sql.SQL("select * from {}").format(sql.Identifier("ratchet_stage", stage))
     assert granted.is_refused(granted.reader, reading)
+    assert granted.is_refused(granted.reader, sql.SQL("table ratchet.kept_chunks"))
 
 
 def test_every_exception_names_a_table_of_the_ledger():
