@@ -42,5 +42,5 @@ def test_a_task_reads_several_parts(rig, monkeypatch, transform, writers):
     ids=["submitted", "dynamic allocation"],
 )
 def test_each_part_is_a_task_if_spark_may_gain_executors(attributes):
-    spark = SimpleNamespace(range=lambda start, end, step, tasks: tasks, **attributes)
+    spark = SimpleNamespace(range=lambda start, end, step, tasks: SimpleNamespace(to=lambda _: tasks), **attributes)
     assert part_numbers(spark, MOST_PARTS) == MOST_PARTS

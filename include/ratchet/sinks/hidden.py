@@ -10,20 +10,22 @@ from __future__ import annotations
 from collections.abc import Generator
 from contextlib import contextmanager
 from functools import lru_cache
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from psycopg import sql
 from sqlalchemy import ColumnElement, Connection, Select, exists, select, text
 
 from ratchet.errors import StageMismatch
 from ratchet.ledger import writers
-from ratchet.ledger.background import BackgroundRead
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import writers as registrations
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import Relation
 from ratchet.sinks import delta
 from ratchet.sinks.port import Delta, Sink
+
+if TYPE_CHECKING:
+    # Specs import this module, and DAG files must parse without the database driver.
+    from psycopg import sql
 
 MIN_RECORDS = 100_000
 """Smaller replays are staged: their copy is short, and scans of a view are slower while it has hidden rows."""
@@ -47,6 +49,8 @@ def is_possible(sink: Sink, row: Transaction) -> bool:
 
 def is_chosen(conn: Connection, sink: Sink, row: Transaction) -> bool:
     """Decide whether a new epoch writes hidden rows instead of a staging table."""
+    from psycopg import sql
+
     if not is_possible(sink, row) or (read_transaction(conn, row.pipeline, row.txid).records or 0) < MIN_RECORDS:
         return False
     view, table = (sql.Identifier(*relation).as_string() for relation in (sink.table, sink.home))
@@ -60,6 +64,8 @@ def is_visible(table: Relation, writer: ColumnElement[int]) -> ColumnElement[boo
 
 def visible_sql(table: Relation) -> sql.Composed:
     """Return `is_visible` for a psycopg query with a `_writer` column."""
+    from psycopg import sql
+
     hidden = sql.SQL("select w.writer from ratchet.writers w where w.revision > 0 and w.relation = {}").format(table[1])
     return sql.SQL("(not exists ({0}) or _writer not in ({0}))").format(hidden)
 
@@ -73,6 +79,7 @@ def _hidden_writers(table: Relation) -> Select[Any]:
 @contextmanager
 def checking(conn: Connection, sink: Sink, of: Delta) -> Generator[None]:
     """Count the new rows while the block deletes the old ones. Raises StageMismatch if they differ from the votes."""
+    from ratchet.ledger.background import BackgroundRead
 
     def count(conn: Connection) -> int:
         with delta.by_index(conn):
