@@ -27,7 +27,7 @@ def test_a_schema_is_one(command):
 
 def test_what_lacks_a_field_or_has_another_is_refused():
     said = {"pipeline": "line", "first": 1, "last": 2, "rows": {"events": 16}, "dry_run": False, "said": []}
-    said["stranded"] = []
+    said["stranded"] = said["kept"] = []
     assert answer("prune", json.dumps(said)) == said
     for wrong in ({**said, "more": 1}, {**said, "first": "1"}, {k: v for k, v in said.items() if k != "dry_run"}):
         with pytest.raises(ValidationError):

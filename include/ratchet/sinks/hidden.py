@@ -18,7 +18,6 @@ from ratchet.errors import StageMismatch
 from ratchet.ledger import writers
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import writers as registrations
-from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import Relation
 from ratchet.sinks import delta
 from ratchet.sinks.port import Delta, Sink
@@ -50,6 +49,8 @@ def is_possible(sink: Sink, row: Transaction) -> bool:
 def is_chosen(conn: Connection, sink: Sink, row: Transaction) -> bool:
     """Decide whether a new epoch writes hidden rows instead of a staging table."""
     from psycopg import sql
+
+    from ratchet.ledger.transactions import read_transaction
 
     if not is_possible(sink, row) or (read_transaction(conn, row.pipeline, row.txid).records or 0) < MIN_RECORDS:
         return False
