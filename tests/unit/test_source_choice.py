@@ -34,7 +34,7 @@ def choose(monkeypatch, reader: str, kafka: dict[str, str], work=WORK):
         name="p", source=Topic("t", value=Json("a int"), reader=reader), sinks=[Append("r", columns="a int")]
     )
     monkeypatch.setattr(slices, "read", lambda spark, ranges, properties: ("records", ranges, properties))
-    spark = SimpleNamespace(range=lambda *bounds: ("parts", *bounds))
+    spark = SimpleNamespace(range=lambda *bounds: SimpleNamespace(to=lambda _: ("parts", *bounds)))
     with capture_logs() as logged:
         intake, given = slices._intake(spark, spec, work, Servers(kafka))
     assert (intake.topic, intake.topics, intake.servers) == (spec.source, TOPICS, Servers(kafka))

@@ -28,6 +28,7 @@ def test_prune_and_show_pruned_history(ledger, log, ratchet):
     answer = json.loads(out)
     assert status == 0 and "transactions 1 to 2 are pruned" in answer.pop("said")[0]
     rows = {"events": 16, "ranges": 4, "slices": 4, "transactions": 2}
+    assert answer.pop("kept") == []
     assert answer == {"pipeline": "line", "first": 1, "last": 2, "rows": rows, "dry_run": False, "stranded": []}
     assert ratchet("history", "line", "2") == (0, "", "transaction 2 is pruned from the ledger\n")
     assert ratchet("verify", "line", "--since", "1")[1].startswith("ok    transactions 3 to 1002; 1 to 2 are assumed")
