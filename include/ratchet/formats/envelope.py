@@ -21,6 +21,7 @@ from ratchet.formats.cells import Cell, Cells
 from ratchet.formats.columnar import text as texts
 from ratchet.formats.columnar.arrays import Rows
 from ratchet.formats.connect.producers import TRUNCATION
+from ratchet.formats.connect.signs import find_sightings
 from ratchet.formats.drift import DriftDetector
 from ratchet.formats.headers import last
 from ratchet.formats.key_fields import UNDECLARED
@@ -41,6 +42,7 @@ from ratchet.values.arrow import arrow_type
 from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.jsonb import canonical
+from ratchet.values.sightings import Sightings
 from ratchet.values.unfit import Unfit
 from ratchet.values.withheld import record_error
 
@@ -90,6 +92,7 @@ class Opened:
     beside: Mapping[str, frozenset[str]]
     cut: int
     drift: Drift | None = None
+    sightings: Sightings | None = None
 
 
 @dataclass(frozen=True)
@@ -202,6 +205,12 @@ class Envelope:
         if decoded.errors.null_count < len(decoded.errors):
             wrong = np.flatnonzero(decoded.errors.is_valid().to_numpy(zero_copy_only=False))
             errors |= dict(zip(present[wrong].tolist(), decoded.errors.drop_null().to_pylist(), strict=True))
+        sightings = None
+        if decoded.traits:
+            traits, private = decoded.traits, self._types is not None
+            if values.null_count:
+                traits = [(int(present[index]), each) for index, each in traits]
+            sightings = find_sightings(batch, traits, errors, has_shortened_key=key.cut > 0, private=private)
         keyless = self._keyless(batch, present[decoded.parents.to_numpy()], errors) if key.errors else ()
         errors = {**parts.errors, **errors, **{at: text for at, text in key.errors.items() if at not in keyless}}
         beside: Mapping[str, frozenset[str]] = {**decoded.beside, **(key.beside or {})}
@@ -236,6 +245,7 @@ class Envelope:
             beside,
             decoded.cut + key.cut + parts.cut,
             self._drift.report(decoded),
+            sightings,
         )
 
     def _keyless(self, batch: pa.RecordBatch, parents: Rows, errors: Mapping[int, str]) -> set[int]:

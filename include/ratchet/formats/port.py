@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, ClassVar, Literal, Protocol
 
@@ -31,6 +31,7 @@ class Decoded:
     - `beside` maps every other column to the field names seen where its field was expected.
     - `cut` counts truncated timestamps.
     - `deleted` marks the rows that are deletions, if the format `deletes`.
+    - `traits` pairs the index of each change event with what it shows about its source. Other formats have none.
     """
 
     columns: pa.RecordBatch
@@ -40,6 +41,7 @@ class Decoded:
     beside: Mapping[str, frozenset[str]] = field(default_factory=dict[str, frozenset[str]])
     cut: int = 0
     deleted: pa.BooleanArray | None = None
+    traits: Sequence[tuple[int, Hashable]] = field(default=(), compare=False, repr=False)
 
 
 class Decoder(Protocol):

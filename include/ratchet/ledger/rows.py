@@ -324,6 +324,7 @@ class SliceRow(_Row):
     drift: list[dict[str, Any]] | None = None
     kept: Mapping[str, Any] | None = None
     event_times: Mapping[str, Any] | None = None
+    sightings: list[Any] | None = None
 
 
 @dataclass(frozen=True)

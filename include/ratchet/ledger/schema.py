@@ -305,6 +305,7 @@ slices = Table(
     Column("drift", JSONB(none_as_null=True), comment="The undeclared fields in a sample of the records"),
     Column("kept", JSONB(none_as_null=True), comment="{writers, records, bytes, checksum} of the records it kept"),
     Column("event_times", JSONB(none_as_null=True), comment="{column, definition, spans} of its records"),
+    Column("sightings", JSONB(none_as_null=True), comment="its commit moves them to the table sightings"),
     CheckConstraint("(voted_at is null) = (sinks is null)", name="a_vote_has_its_sinks"),
     comment="the cut of an epoch into jobs, and their votes",
 )
@@ -389,6 +390,16 @@ kept_chunks = Table(
     Column("checksum", BigInteger, nullable=False, comment="the CRC-32 of data"),
     Column("data", LargeBinary, nullable=False),
     comment="compressed input records",
+)
+
+sightings = Table(
+    "sightings",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("sink", Text, primary_key=True),
+    Column("signs", JSONB, nullable=False, comment="[[kind, detail, [[partition, first, last]]]]"),
+    Column("is_complete", Boolean, nullable=False, comment="false if the sink was loaded before this record began"),
+    comment="where a mirror's topic had snapshots, truncations and each schema; never pruned",
 )
 
 kept_copies = Table(

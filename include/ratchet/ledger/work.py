@@ -222,6 +222,8 @@ class Vote:
     """The chunks in which the slice kept its records, if it was asked to."""
     schemas: Mapping[str, str] = field(default_factory=dict[str, str])
     """The registry schemas that it fetched for kept records."""
+    sightings: Sequence[object] = ()
+    """What its change events show about their source tables, in the stored form."""
 
 
 Relation = tuple[str, str]

@@ -44,6 +44,7 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "exchanged": ("SELECT", "INSERT", "DELETE"),
     "replays": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "gaps": ("SELECT", "INSERT", "UPDATE", "DELETE"),
+    "sightings": ("SELECT", "INSERT", "UPDATE"),
     "record_erasures": ("SELECT", "INSERT", "UPDATE"),
     "expired": ("SELECT", "INSERT", "UPDATE"),
     "roles": ("SELECT",),

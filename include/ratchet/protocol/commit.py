@@ -38,7 +38,7 @@ from ratchet.ledger.transactions import (
 )
 from ratchet.ledger.work import Claim, clause, turn_of
 from ratchet.logs import get_logger
-from ratchet.protocol import cutoffs, decoders, direct, erasures, orphans, repair, sink_gaps, stricter_decoders
+from ratchet.protocol import cutoffs, decoders, direct, erasures, mirrors, orphans, repair, sink_gaps, stricter_decoders
 from ratchet.protocol.applied import newest_applied
 from ratchet.protocol.committers import Committers
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
@@ -389,6 +389,7 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
         calls,
     )
     sink_gaps.track(conn, spec, line)
+    mirrors.record_commit(conn, spec, line, row)
     cutoffs.record_commit(conn, spec, line, row, row)
 
 
@@ -509,6 +510,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         cutoffs.record_commit(conn, spec, line, now, original)
     if not repaired and now.releases is None:
         sink_gaps.record_replay(conn, spec, line, now)
+        mirrors.record_commit(conn, spec, line, now)
         if record_erasures.mark_replayed(conn, spec.name, row.txid):
             sink_gaps.record_missed(conn, spec, line, now)
     if now.releases is not None:

@@ -424,6 +424,7 @@ def _vote_columns(vote: Vote) -> dict[str, Any]:
         "application_id": vote.application_id,
         "absent": None if vote.absent is None else [[a.column, a.field, list(a.nearest)] for a in vote.absent],
         "drift": list(vote.drift),
+        "sightings": list(vote.sightings) or None,
         "cut": vote.cut,
         "cores": vote.cores,
         "earliest": vote.earliest,

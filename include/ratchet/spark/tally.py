@@ -17,6 +17,7 @@ from ratchet.source.timestamps import clamped
 from ratchet.spark.event_times import event_spans
 from ratchet.spark.losses.report import Loss, combine_losses
 from ratchet.spec.event_time import EventColumn
+from ratchet.values import sightings
 from ratchet.values.drift import Drift, combine
 from ratchet.values.kept_schemas import additions
 from ratchet.values.time_spans import Spans, merged
@@ -47,6 +48,11 @@ class Tally:
     losses: tuple[Loss, ...] = ()
     kept: Contents = field(default_factory=Contents)
     schemas: dict[str, str] = field(default_factory=dict[str, str])
+    signs: sightings.Sightings = field(default_factory=sightings.Sightings)
+
+    @property
+    def stored_sightings(self) -> list[Any]:
+        return sightings.to_json(self.signs)
 
     @property
     def stored_drift(self) -> tuple[dict[str, Any], ...]:
@@ -89,6 +95,7 @@ class Tally:
         self.cut += batch.cut
         self.found |= batch.found
         self._add_siblings(batch.beside)
+        sightings.add(self.signs, batch.sightings or {})
         if batch.drift:
             self.drift = combine([*self.drift, batch.drift])
 
@@ -109,7 +116,8 @@ class Tally:
         """Serialize the tally for the driver."""
         beside = {column: sorted(names) for column, names in self.beside.items()}
         sets = {"found": sorted(self.found), "parts": sorted(self.parts), "beside": beside, "kept": self.kept.to_json()}
-        return json.dumps({**vars(self), **sets, "drift": self.stored_drift, "losses": [*map(asdict, self.losses)]})
+        reports = {"drift": self.stored_drift, "losses": [*map(asdict, self.losses)], "signs": self.stored_sightings}
+        return json.dumps({**vars(self), **sets, **reports})
 
     @classmethod
     def sum(cls, stored: Iterable[str]) -> Tally:
@@ -132,5 +140,6 @@ class Tally:
             total.found |= set(report["found"])
             total._add_siblings(report["beside"])
             total.drift = combine([*total.drift, *map(Drift.from_json, report["drift"])])
+            sightings.add(total.signs, sightings.from_json(report["signs"]))
             total.lost(Loss(**each) for each in report["losses"])
         return total

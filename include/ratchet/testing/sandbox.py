@@ -253,6 +253,7 @@ class Sandbox:
             latest=tally.latest,
             event_times=event_times.vote_of(self.spec.event_column, tally.event_spans),
             drift=tally.stored_drift,
+            sightings=tally.stored_sightings,
             kept=tally.kept if work.keeps else None,
             schemas=tally.schemas,
         )

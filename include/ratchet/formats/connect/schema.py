@@ -59,6 +59,10 @@ class Schema:
     """The alternatives of an Avro union."""
     length: object = None
     """The maximum length of a bit string."""
+    filled: Collection[str] = ()
+    """The fields that are required or have a default."""
+    avro_logical: str = ""
+    """Avro's own logical type, whose values the Avro reader converts."""
     logical: str | None = field(init=False)
     unit: Unit | None = field(init=False)
 
@@ -119,6 +123,11 @@ def from_json(node: Mapping[str, Any]) -> Schema:
         {str(each["field"]): from_json(each) for each in node.get("fields") or ()},
         from_json(element) if element else None,
         length=(node.get("parameters") or {}).get("length"),
+        filled={
+            str(each["field"])
+            for each in node.get("fields") or ()
+            if each.get("optional") is False or each.get("default") is not None
+        },
     )
 
 
@@ -138,11 +147,14 @@ def from_avro(schema: avro_schema.Schema, reader: avro_schema.Schema | None = No
         parameters = node.get("connect.parameters")
         scale, length = map(parameters.get, ("scale", "length")) if isinstance(parameters, dict) else (None, None)
         result = Schema(_AVRO_TYPES.get(kind, kind), _avro_name(node), scale, length=length)
+        if logical := node.get("logicalType"):
+            result.avro_logical, result.scale = str(logical), node.get("scale", 0)
         if result.type == "struct":
             if node["name"] in records:
                 return records[node["name"]]
             records[node["name"]] = result
             result.fields = {each["name"]: read(each["type"]) for each in node["fields"]}
+            result.filled = {each["name"] for each in node["fields"] if _is_filled(each)}
             for name, alias in field_aliases(reader, node["name"]):
                 if alias in result.fields:
                     result.fields.setdefault(name, result.fields[alias])
@@ -163,6 +175,12 @@ def field_aliases(reader: avro_schema.Schema | None, record: str) -> Iterator[tu
             names = {name.rpartition(".")[2] for name in (node["name"], *node.get("aliases", ()))}
             for each in node.get("fields", ()) if record.rpartition(".")[2] in names else ():
                 yield from ((each["name"], alias) for alias in each.get("aliases", ()))
+
+
+def _is_filled(avro_field: Mapping[str, Any]) -> bool:
+    kind = avro_field["type"]
+    is_optional = isinstance(kind, list) and "null" in map(avro_schema.type_name, kind)
+    return not is_optional or avro_field.get("default") is not None
 
 
 def _avro_name(node: Mapping[str, Any]) -> str:

@@ -1,0 +1,107 @@
+"""Finds the signs that change events give of their source table. Unlike schema drift, this examines every event."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from functools import lru_cache
+from typing import Any, cast
+
+import pyarrow as pa
+
+from ratchet.formats.connect.inference import column_type
+from ratchet.formats.connect.schema import UNKNOWN, Schema
+from ratchet.values.sightings import Kind, Point, Sightings, Sign, SourceField, Span, add, digest, encode_fields
+
+Traits = tuple[Schema, str, tuple[Sign, ...]]
+"""An event's row schema, source table and other signs. Most events of a batch have equal traits."""
+
+_LOG_POSITION = ("lsn", "file", "pos", "scn", "commit_lsn")
+_LAST_ROW = ("last", "last_in_data_collection")
+_UNAVAILABLE = re.compile(r"column (\w+): .*; the source's log does not have values", re.DOTALL)
+_TRUNCATED, _UNBOUNDED = (Sign(Kind.TRUNCATION),), (Sign(Kind.UNBOUNDED_SNAPSHOT),)
+
+
+def of_envelope(payload: Any, schema: Schema) -> Traits | None:
+    if not isinstance(payload, dict) or (op := payload.get("op")) not in ("u", "c", "r", "d", "t"):
+        return None
+    source = payload.get("source")
+    return _traits(op, source if isinstance(source, dict) else {}, schema.fields.get("after", UNKNOWN))
+
+
+def of_flattened(payload: Any, schema: Schema) -> Traits | None:
+    """Read the metadata that the `add.fields` option of `ExtractNewRecordState` adds, if there is any."""
+    if not isinstance(payload, dict):
+        return None
+    if "__op" not in payload:
+        return schema, "", ()
+    source = {name[2:].removeprefix("source_"): value for name, value in payload.items() if name[:2] == "__"}
+    return _traits(source["op"], source, schema)
+
+
+def _traits(op: object, source: Mapping[str, Any], row: Schema) -> Traits:
+    table = f"{source.get('db')}.{source.get('schema')}.{source.get('table')}" if "table" in source else ""
+    if op == "t":
+        return UNKNOWN, table, _TRUNCATED
+    if op != "r":
+        return row, table, ()
+    marker = source.get("snapshot")
+    if marker in (None, "incremental"):
+        return row, table, _UNBOUNDED
+    return row, table, _snapshot(str([*map(source.get, _LOG_POSITION)]), marker in _LAST_ROW)
+
+
+@lru_cache(maxsize=16)
+def _snapshot(position: str, is_last: bool) -> tuple[Sign, ...]:
+    kinds = (Kind.SNAPSHOT, Kind.SNAPSHOT_END) if is_last else (Kind.SNAPSHOT,)
+    return tuple(Sign(kind, digest(position)) for kind in kinds)
+
+
+def find_sightings(
+    batch: pa.RecordBatch,
+    traits: Sequence[tuple[int, Hashable]],
+    errors: Mapping[int, str],
+    *,
+    has_shortened_key: bool,
+    private: bool,
+) -> Sightings:
+    """Locate the signs of a batch. `traits` and `errors` refer to its records by index, in ascending order."""
+    partitions: list[int] = batch.column("_partition").to_numpy().tolist()
+    offsets, times = batch.column("_offset"), batch.column("_timestamp").view(pa.int64())
+    groups: dict[tuple[int, Hashable], list[int]] = {}
+    for index, each in traits:
+        groups.setdefault((partitions[index], each), []).append(index)
+    result: Sightings = {}
+
+    def record(sign: Sign, first: int, last: int) -> None:
+        points = (Point(0, offsets[index].as_py(), times[index].as_py() or 0) for index in (first, last))
+        add(result, {sign: {partitions[first]: Span(*points)}})
+
+    for (_, each), indexes in groups.items():
+        for sign in _signs(cast(Traits, each), private):
+            record(sign, indexes[0], indexes[-1])
+        if has_shortened_key:
+            record(Sign(Kind.SHORTENED_KEY), indexes[0], indexes[-1])
+    for index, error in errors.items():
+        if match := _UNAVAILABLE.match(error):
+            record(Sign(Kind.UNAVAILABLE, match[1]), index, index)
+    return result
+
+
+def _signs(traits: Traits, private: bool) -> Iterator[Sign]:
+    row, table, others = traits
+    yield Sign(Kind.TABLE, table and digest(table))
+    yield from others
+    # The schema of a flattened MongoDB document describes only that document.
+    if row.fields and "_id" not in row.fields:
+        yield _schema_sign(row, private)
+
+
+@lru_cache(maxsize=64)
+def _schema_sign(row: Schema, private: bool) -> Sign:
+    fields = [
+        SourceField(digest(name) if private else name, str(column_type(schema)), name in row.filled)
+        for name, schema in row.fields.items()
+        if not name.startswith("__")
+    ]
+    return Sign(Kind.SCHEMA, encode_fields(fields))

@@ -1,0 +1,85 @@
+"""Keeps the sightings of each mirrored table, from which `ratchet status` finds its differences from the source."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from sqlalchemy import Connection, func, select, update
+from sqlalchemy.dialects.postgresql import insert
+
+from ratchet.ledger.rows import Line, Transaction
+from ratchet.ledger.schema import sightings, slices
+from ratchet.sinks.upsert import Upsert
+from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.source import Topic
+from ratchet.values.sightings import Kind, Sightings, Sign, Span, add, from_json, to_json
+
+_SIGNS_PER_KIND = 100
+"""A sink keeps only its most recent signs of each kind, so that no producer can make its record grow without limit."""
+
+
+class History(NamedTuple):
+    """A row of `ratchet.sightings`."""
+
+    signs: Sightings
+    is_complete: bool
+
+
+def mirrors_of(spec: Pipeline) -> Iterator[tuple[Topic, Upsert]]:
+    """Yield the sinks that have one row for each row of a connector's source table."""
+    for route in spec.routes or [spec]:
+        for sink in route.sinks if route.source.value.kind in ("debezium", "kafka_connect") else ():
+            if isinstance(sink, Upsert) and (route.transform is None or sink.mirrors_keys_of(route.source)):
+                yield route.source, sink
+
+
+def read(conn: Connection, pipeline: str, sinks: Collection[str]) -> dict[str, History]:
+    rows = conn.execute(select(sightings).where(sightings.c.pipeline == pipeline, sightings.c.sink.in_(sinks)))
+    return {row.sink: History(from_json(row.signs), row.is_complete) for row in rows}
+
+
+def record_commit(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> None:
+    """Move the sightings of a transaction or revision from its votes to its sinks. Needs the pipeline's lock."""
+    mirrors = list(mirrors_of(spec))
+    by_topic = _take_voted(conn, line, row) if mirrors else {}
+    if not by_topic:
+        return
+    new: dict[str, Sightings] = {}
+    for source, sink in mirrors:
+        for topic in by_topic.keys() & source.names if spec.routes else by_topic:
+            add(new.setdefault(sink.name, {}), by_topic[topic])
+    stored, values = read(conn, spec.name, list(new)), list[dict[str, object]]()
+    for sink in (sink for _, sink in mirrors if new.get(sink.name)):
+        signs, is_complete = stored.get(sink.name) or ({}, _starts_with(conn, sink, row.txid))
+        add(signs, new[sink.name])
+        values.append({"sink": sink.name, "signs": to_json(_recent(signs)), "is_complete": is_complete})
+    if values:
+        statement = insert(sightings).values(pipeline=spec.name)
+        changes = {"signs": statement.excluded.signs}
+        conn.execute(statement.on_conflict_do_update(index_elements=["pipeline", "sink"], set_=changes), values)
+
+
+def _take_voted(conn: Connection, line: Line, row: Transaction) -> dict[str, Sightings]:
+    s = slices.c
+    of_epoch = s.pipeline == row.pipeline, s.txid == row.txid, s.epoch == row.epoch, s.sightings.is_not(None)
+    by_topic: dict[str, Sightings] = {}
+    for vote in conn.execute(select(s.sightings).where(*of_epoch)).scalars().all():
+        for sign, spans in from_json(vote).items():
+            for partition, span in spans.items():
+                committed = Span(*(point._replace(txid=row.txid) for point in span))
+                add(by_topic.setdefault(line.topics.name(partition), {}), {sign: {partition: committed}})
+    conn.execute(update(slices).where(*of_epoch).values(sightings=None))
+    return by_topic
+
+
+def _starts_with(conn: Connection, sink: Upsert, txid: int) -> bool:
+    first = conn.execute(select(func.min(sink.delta.c["_txid"]))).scalar()
+    return first is None or first >= txid
+
+
+def _recent(signs: Sightings) -> Sightings:
+    by_kind: dict[Kind, list[Sign]] = {}
+    for sign in sorted(signs, key=lambda each: max(span.last for span in signs[each].values())):
+        by_kind.setdefault(sign.kind, []).append(sign)
+    return {sign: signs[sign] for ordered in by_kind.values() for sign in ordered[-_SIGNS_PER_KIND:]}
