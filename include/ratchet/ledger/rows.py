@@ -243,6 +243,10 @@ class PeriodState(_Row):
     after_txid: int | None
     announced: int
     checked_at: datetime
+    every: str
+    timezone: str
+    earliest: datetime | None
+    due_at: datetime | None
 
 
 @dataclass(frozen=True)

@@ -671,6 +671,10 @@ periods = Table(
     Column("after_txid", BigInteger, comment="the transaction that must be delivered first"),
     _upto("announced", "the last event sent to Airflow"),
     _now("checked_at"),
+    Column("every", Text, nullable=False, server_default="day", comment="day, week, month or a number of minutes"),
+    Column("timezone", Text, nullable=False, server_default="UTC"),
+    Column("earliest", DateTime(timezone=True), comment="no closed period has earlier records; null if unknown"),
+    Column("due_at", DateTime(timezone=True), comment="when the next closing is due"),
     comment="the progress of each pipeline that closes periods",
 )
 

@@ -52,6 +52,7 @@ FROZEN = {
     "0020_kept_copies.py": "a33d05257a0443a0cf04cb0f4fd334bfc871d71700d7c732be5730acee12909c",
     "0021_record_erasures.py": "f8ecc7b36600f6c18c6f3ac8e6bb30262259b5fbbce645007160c6ef65b9d42b",
     "0022_sightings.py": "34550562db7e91d506a5400a2b883c2dd539cb5e3324283eeb961dd67083696b",
+    "0023_period_calendars.py": "4774273fa2baaf990f4e61a512c3d460a02b2c947f6702685d8f3a09b23aa49b",
 }
 EXTRA_REVISION = f"""
 from alembic import op
