@@ -762,6 +762,19 @@ record_erasures = Table(
     comment="the positions of erased kept records; never pruned",
 )
 
+sink_starts = Table(
+    "sink_starts",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("sink", Text, primary_key=True, comment="schema.table"),
+    Column("topic", Text, nullable=False),
+    Column("rule", Text, nullable=False, comment="the route's begin when the sink was added"),
+    Column("source", SmallInteger, nullable=False, comment="the source generation of the offsets"),
+    Column("offsets", JSONB, nullable=False, comment="{Kafka partition: offset}"),
+    Column("first_txid", BigInteger, nullable=False, comment="earlier transactions have no records for the sink"),
+    comment="the sinks that start later than their route",
+)
+
 drops = Table(
     "drops",
     metadata,

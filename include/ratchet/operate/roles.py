@@ -48,6 +48,7 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "record_erasures": ("SELECT", "INSERT", "UPDATE"),
     "expired": ("SELECT", "INSERT", "UPDATE"),
     "roles": ("SELECT",),
+    "sink_starts": ("SELECT",),
     "drops": ("SELECT",),
     "prunes": ("SELECT",),
     "legal_moves": ("SELECT",),

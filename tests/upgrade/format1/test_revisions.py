@@ -53,6 +53,7 @@ FROZEN = {
     "0021_record_erasures.py": "f8ecc7b36600f6c18c6f3ac8e6bb30262259b5fbbce645007160c6ef65b9d42b",
     "0022_sightings.py": "34550562db7e91d506a5400a2b883c2dd539cb5e3324283eeb961dd67083696b",
     "0023_period_calendars.py": "4774273fa2baaf990f4e61a512c3d460a02b2c947f6702685d8f3a09b23aa49b",
+    "0024_sink_starts.py": "8e03ba6aae70d040fbf5591b755608bae56525ef13716f9fe33a4aff2d738579",
 }
 EXTRA_REVISION = f"""
 from alembic import op
