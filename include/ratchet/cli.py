@@ -52,6 +52,7 @@ from ratchet.commands.lag import lag
 from ratchet.commands.optimize import optimize
 from ratchet.commands.origin import origin
 from ratchet.commands.output import print_lines
+from ratchet.commands.overview import CommandsByTask, global_options
 from ratchet.commands.pause_at import pause_at
 from ratchet.commands.plan import plan
 from ratchet.commands.preview import preview
@@ -77,7 +78,8 @@ from ratchet.values.withheld import named
 if TYPE_CHECKING:
     from ratchet.ledger.history import Event
 
-app = typer.Typer(no_args_is_help=True, help="Exactly-once transactions over Kafka and Spark.")
+app = typer.Typer(cls=CommandsByTask, no_args_is_help=True, help="Exactly-once transactions over Kafka and Spark.")
+app.callback()(global_options)
 app.add_typer(stack_app, name="stack")
 _OF_OTHER_MODULES = (
     init, columns, verify, preview, doctor, plan, show, lag, where, origin, dlq, release, pause_at, resume, detach,

@@ -11,6 +11,7 @@ from typer.main import get_command
 
 from ratchet.cli import app
 from ratchet.commands.json_schemas import EXITS
+from ratchet.commands.overview import TASKS
 from ratchet.reference.prose import row, sentences, table
 
 _INTRODUCTION = (
@@ -20,29 +21,30 @@ _INTRODUCTION = (
     "See [Connections](connections.md#command-line) for how commands find the servers, "
     "[Checks and command output](checks.md) for their results, "
     "and the [runbook](../operations/runbook.md) for when to use them.",
-    "",
+    "`ratchet --version` prints the installed version.",
 )
 _PLACEHOLDERS: dict[Any, str] = {int: "INTEGER", float: "NUMBER", Path: "FILE"}
 """The placeholder for an option's value, by type. The default is TEXT."""
 
 
 def every_command() -> dict[str, TyperCommand]:
-    """Return all commands by full name, such as `stack up`, in alphabetical order."""
-    return dict(sorted(_leaf_commands(get_command(app), "")))
+    """Return all commands by full name, such as `stack up`, in the order of `ratchet --help`."""
+    return dict(_leaf_commands(get_command(app), ""))
 
 
 def document() -> str:
     """Render docs/reference/commands.md."""
     commands = every_command()
-    lines = [*_INTRODUCTION, *table("Command", "Description")]
-    lines += [
-        row(f"[`{name}`](#ratchet-{name.replace(' ', '-')})", sentences(command.help)[0])
-        for name, command in commands.items()
-    ]
+    groups = {task: [name for name in commands if name.split()[0] in names] for task, names in TASKS.items()}
+    lines = [*_INTRODUCTION, "", *table("Task", "Commands")]
+    for task, names in groups.items():
+        lines.append(row(task, ", ".join(f"[`{name}`](#ratchet-{name.replace(' ', '-')})" for name in names)))
+    for task, names in groups.items():
+        lines += ["", f"## {task}"]
+        for name in names:
+            lines += ["", f"### ratchet {name}", "", *sentences(commands[name].help), "", *_usage(name, commands[name])]
     lines += ["", "## Exit status", "", *table("Status", "Meaning")]
     lines += [row(str(status), meaning) for status, meaning in EXITS.items()]
-    for name, command in commands.items():
-        lines += ["", f"## ratchet {name}", "", *sentences(command.help), "", *_usage(name, command)]
     return "\n".join(lines) + "\n"
 
 

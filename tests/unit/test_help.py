@@ -1,0 +1,29 @@
+"""`ratchet --help` and `ratchet --version`."""
+
+import re
+from importlib.metadata import version
+
+from typer.main import get_command
+
+from ratchet.cli import app
+from ratchet.commands import overview
+from tests.ledger.running import here
+
+
+def test_help_lists_every_command_under_its_task():
+    status, out, _ = here(["--help"], {})
+    panels = re.findall(r"╭─ ([\w ]+) ─+╮\n(.*?)╰", out, re.DOTALL)
+    listed = {title: tuple(re.findall(r"^│ ([a-z-]+)", body, re.MULTILINE)) for title, body in panels}
+    assert status == 0 and "Exactly-once" in out and "--version" in listed.pop("Options")
+    assert list(listed.items()) == list(overview.TASKS.items())
+    assert sorted(sum(listed.values(), ())) == sorted(get_command(app).commands)
+
+
+def test_version():
+    assert here(["--version"], {}) == (0, f"ratchet {version('airflow-provider-ratchet')}\n", "")
+
+
+def test_version_without_an_installation(monkeypatch):
+    monkeypatch.setattr(overview, "DISTRIBUTION", "not-installed")
+    status, out, err = here(["--version"], {})
+    assert (status, out) == (1, "") and "is not installed" in err
