@@ -47,7 +47,10 @@ nav:
   - Guides:
       - guides/pipelines.md
       - guides/transforms.md
+      - guides/totals.md
       - guides/backfill.md
+      - guides/event-time.md
+      - guides/periods.md
       - guides/formats.md
       - guides/debezium.md
       - guides/mirror.md
@@ -63,13 +66,12 @@ nav:
       - guides/direct-writes.md
       - guides/participants.md
       - guides/bad-rows.md
-      - guides/event-time.md
-      - guides/periods.md
       - guides/schema-changes.md
       - guides/querying.md
       - guides/extending.md
   - Operations:
       - operations/deploy.md
+      - security.md
       - operations/spark-connect.md
       - operations/clusters.md
       - operations/monitoring.md
@@ -82,9 +84,12 @@ nav:
       - operations/retention.md
       - operations/repair-delta.md
       - operations/upgrade.md
+      - operations/convert-format-1.md
+      - operations/move.md
   - Reference:
       - reference/commands.md
       - reference/spec.md
+      - reference/combinations.md
       - reference/types.md
       - reference/scheduling.md
       - reference/connections.md

@@ -8,6 +8,7 @@ import pytest
 
 from ratchet.dev.stack import CHECKOUT
 from tests.acceptance.followed import BLOCK
+from tests.ledger.guides.example import Block
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
 
@@ -19,12 +20,13 @@ def blocks(language):
 
 def test_guide(project):
     fees = project("fees")
-    (spec,), (records,), (loaded, corrected, reverted) = blocks("python"), blocks("json"), blocks("text")
+    (spec,), (records,) = blocks("python"), blocks("json")
+    loaded, corrected, reverted = (Block("text", "", text).table()[1:] for text in blocks("text"))
     preview, backfill, replay, status = blocks("sh")
     dates = [datetime.fromisoformat(each) for each in re.findall(r"-date (\S+)", backfill)]
 
     def totals():
-        return "".join(f"{shop} | {fee}\n" for shop, fee in sorted(fees.query("select shop, fee_sum from shop_fees")))
+        return [[shop, str(fee)] for shop, fee in sorted(fees.query("select shop, fee_sum from shop_fees"))]
 
     fees.publish((line.encode(), datetime.fromisoformat(json.loads(line)["paid_at"])) for line in records.splitlines())
     fees.deploy(fees=spec)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import sys
 from collections import Counter
@@ -26,7 +25,7 @@ from ratchet.spark.trial import failing
 from ratchet.spec import functions
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.testing import check
-from tests.unit.test_docs import ROOT, section
+from tests.ledger.guides.example import blocks_of
 
 from .rig import SINK, numbered, positions, spec_of
 
@@ -197,11 +196,7 @@ def test_deletions_go_along_and_may_be_made(rig):
 
 def test_the_guide_s_statements_do_what_it_says(session):
     """Its block of code, as it stands there."""
-    text = section(ROOT / "docs" / "guides" / "transforms.md", "## Transforms in SQL")
-    (block,) = re.findall(r"```python elsewhere\n(.*?)```", text, re.DOTALL)
-    made: dict = {}
-    exec(block, made)  # noqa: S102 - it is the guide's
-    spec = made["PIPELINE"]
+    spec = blocks_of("transforms.md")[0].spec()
     items = [{"sku": "x", "qty": 2}, {"sku": "y", "qty": 1}]
     shown = check(
         spec,

@@ -42,7 +42,7 @@ class Accumulate(Keyed, frozen=True):
     count: str | None = None
     """The name of the column with the number of rows."""
     of: Annotated[str, Field(min_length=1)] | None = None
-    """The name of a `First` or `Upsert` whose [current rows are totalled](../guides/pipelines.md#total-unique-rows), in
+    """The name of a `First` or `Upsert` whose [current rows are totalled](../guides/totals.md#total-unique-rows), in
     place of the records. It excludes `min` and `max`."""
     _check = field_validator("key", "sum", "min", "max")(lambda ddl: ddl if ddl is None else sink_columns(ddl))
 

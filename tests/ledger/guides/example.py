@@ -3,6 +3,7 @@
 The example is the code blocks before the page's first `##` heading, or those of a named section, in order:
 
 - `python`: the first block that defines `PIPELINE` opens the sandbox, and a later one is deployed to it.
+  A block with a title such as `jobs/orders.py` can be imported.
 - `json`: one transaction, with a record per line, written `VALUE` or `KEY | VALUE`. An indented line continues the
   record, and the value `null` is a tombstone. With routes, the fence names the topic: `json shop.public.orders`.
 - `sql`: a statement. If it returns rows, the next block is `text` and shows them as psql does, with times in UTC.
@@ -11,17 +12,24 @@ Other blocks, and those marked `elsewhere`, are not run.
 """
 
 import re
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import psycopg
 
+import jobs
 from ratchet import Pipeline
 from ratchet.testing import Record, Sandbox
 from tests.unit.test_docs import FENCE, ROOT, section
 
 GUIDES = ROOT / "docs" / "guides"
+Query = Callable[[str], list[list[str]]]
 
 
 class Block(NamedTuple):
@@ -51,33 +59,58 @@ class Block(NamedTuple):
         return [[cell.strip() for cell in line.split("|")] for line in lines]
 
 
-def blocks_of(page: str, heading: str | None = None) -> list[Block]:
+def blocks_of(page: str, heading: str | None = None, replacements: Mapping[str, str] | None = None) -> list[Block]:
     """Return the blocks of the page's opening, or of the section with a heading such as `## Add a column`."""
     path = GUIDES / page
     text = section(path, heading) if heading else path.read_text().partition("\n## ")[0]
+    for old, new in (replacements or {}).items():
+        text = text.replace(old, new)
     return [block for block in map(Block._make, FENCE.findall(text)) if block.title != "elsewhere"]
 
 
 @contextmanager
-def opening(page: str, server: str, **options: Any) -> Iterator[Sandbox]:
-    """Run and check the page's opening example, and yield its sandbox. `options` are those of Sandbox."""
-    blocks = blocks_of(page)
+def opening(
+    page: str, server: str, replacements: Mapping[str, str] | None = None, query: Query | None = None, **options: Any
+) -> Iterator[Sandbox]:
+    """Run and check the page's opening example, and yield its sandbox.
+
+    `replacements` change texts such as paths, `query` runs the SQL outside the ledger, and `options` go to Sandbox.
+    """
+    blocks = blocks_of(page, replacements=replacements)
     first = next(at for at, block in enumerate(blocks) if block.is_spec)
     setup = "".join(block.text for block in blocks[:first] if block.language == "sql")
-    with Sandbox(blocks[first].spec(), server, setup=setup, **options) as box:
-        follow(box, blocks[first + 1 :])
+    with _importable(blocks), Sandbox(blocks[first].spec(), server, setup=setup, **options) as box:
+        follow(box, blocks[first + 1 :], query)
         yield box
 
 
-def follow(box: Sandbox, blocks: list[Block]) -> None:
+@contextmanager
+def _importable(blocks: list[Block]) -> Iterator[None]:
+    """Add the example's modules to the package `jobs`."""
+    modules = {Path(block.title).stem: block.text for block in blocks if block.title.startswith("jobs/")}
+    with (
+        TemporaryDirectory() as folder,
+        patch.object(jobs, "__path__", [folder, *jobs.__path__]),
+        patch.object(jobs.__spec__, "submodule_search_locations", jobs.__path__),
+    ):
+        for name, text in modules.items():
+            Path(folder, f"{name}.py").write_text(text)
+        try:
+            yield
+        finally:
+            for name in modules:
+                sys.modules.pop(f"jobs.{name}", None)
+
+
+def follow(box: Sandbox, blocks: list[Block], query: Query | None = None) -> None:
     """Run the blocks, of which at least one must show a query's output."""
-    compared = 0
+    query, compared = query or partial(output_of, box.url), 0
     for block, following in zip(blocks, [*blocks[1:], None], strict=True):
         if block.is_spec:
             box.deploy(block.spec())
         elif block.language == "json":
             box.commit(block.records())
-        elif block.language == "sql" and (table := output_of(box.url, block.text)):
+        elif block.language == "sql" and (table := query(block.text)):
             assert following and following.language == "text", f"No text block shows the output of {block.text}"
             assert table == following.table(), f"{block.text} returns {table}, but the page shows {following.table()}"
             compared += 1

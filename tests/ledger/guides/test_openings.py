@@ -1,0 +1,66 @@
+"""Every guide opens with an example that works, and ends with its limits."""
+
+import re
+from datetime import datetime, timedelta
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.period import Period
+from ratchet.ledger.transactions import read_line
+from ratchet.protocol.time_ranges import Overlap, overlapping
+from tests.unit.test_docs import ROOT, blocks
+
+from .example import GUIDES, blocks_of, opening
+
+PAGES = sorted(str(path.relative_to(GUIDES)) for path in GUIDES.rglob("*.md"))
+DELIVERING = ("destinations", "direct-writes")
+"""These pages show the rows in a destination, so tests/ledger/destinations/test_guides.py runs them."""
+
+
+def marked(page):
+    needs_spark = any(re.search(r"\bSql\(|pyspark", block.text) for block in blocks_of(page))
+    return pytest.param(page, marks=pytest.mark.all if needs_spark else pytest.mark.slow)
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_structure(page):
+    kinds = " ".join("spec" if block.is_spec else block.language for block in blocks_of(page))
+    assert re.search("spec.*json.*text", kinds), "A guide opens with a spec, its input and its output."
+    assert re.findall(r"^## (.*)", (GUIDES / page).read_text(), re.MULTILINE)[-1] == "Limits"
+
+
+@pytest.mark.parametrize("page", [marked(page) for page in PAGES if not page.startswith(DELIVERING)])
+def test_opening(page, postgres):
+    with opening(page, postgres.ledger_url) as box:
+        assert box.verify() == []
+
+
+@pytest.mark.slow
+def test_wrong_output_fails(postgres):
+    with (
+        pytest.raises(AssertionError, match="the page shows"),
+        opening("totals.md", postgres.ledger_url, {"12.25": "22.25"}),
+    ):
+        pass
+
+
+@pytest.mark.slow
+def test_event_time_selects_the_late_payment(postgres):
+    day = datetime(2026, 6, 15, tzinfo=ZoneInfo("Europe/Berlin"))
+    with opening("event-time.md", postgres.ledger_url) as box, Ledger(box.url) as ledger, ledger.begin() as conn:
+        period = Period(day, day + timedelta(days=1))
+        assert overlapping(conn, box.spec, read_line(conn, "payments"), period) == Overlap((2,))
+
+
+@pytest.mark.slow
+def test_replay_fills_the_new_column(postgres):
+    with opening("schema-changes.md", postgres.ledger_url) as box:
+        box.replay(1)
+        assert box.query("select coupon from orders where id = 1") == [{"coupon": "SPRING"}]
+
+
+def test_readme_shows_the_tested_backfill():
+    shared = set(blocks(ROOT / "README.md")) & set(blocks(GUIDES / "backfill.md"))
+    assert sorted(language for language, _, _ in shared) == ["python", "sh"]
