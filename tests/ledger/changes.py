@@ -84,8 +84,8 @@ OTHER = (
 )
 NULLS = "cannot add the NOT NULL column {} because .* has rows. Declare it without not null"
 TYPE = (
-    "{} is BIGINT, but the spec declares {}; `ratchet migrate` only widens an integer to an integer and a decimal "
-    "to a decimal, so for any other change restore the old type and cast in the transform"
+    "{} is BIGINT, but the spec declares {}; `ratchet migrate` only widens a number to a type that holds all of "
+    "its values, so for any other change restore the old type and cast in the transform"
 )
 
 CHANGES = [

@@ -88,8 +88,8 @@ def test_verify_finds_values_that_the_old_type_cannot_hold(sandbox):
 def test_lossy_changes_are_refused(sandbox):
     box = sandbox(pipeline("int", only="events"))
     box.commit(OLD)
-    for types in (["smallint"], ["decimal(20,0)"], ["string"], ["int", "decimal(6,3)"], ["bigint", "decimal(30,1)"]):
-        with pytest.raises(NotMigrated, match="only widens an integer to an integer.*new table"):
+    for types in (["smallint"], ["decimal(11,2)"], ["string"], ["int", "decimal(6,3)"], ["bigint", "decimal(30,1)"]):
+        with pytest.raises(NotMigrated, match="only widens a number to a type that holds.*new table"):
             migrate(box.url, [pipeline(*types, only="events")])
     assert box.query("select distinct pg_typeof(n)::text as kind from events") == [{"kind": "integer"}]
 

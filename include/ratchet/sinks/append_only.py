@@ -5,7 +5,6 @@ from __future__ import annotations
 from abc import abstractmethod
 from array import array
 from collections.abc import Iterable, Iterator, Mapping
-from decimal import Decimal as Exact
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import sqlalchemy as sa
@@ -15,13 +14,13 @@ from sqlalchemy.dialects.postgresql import ARRAY
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.work import OffsetRange
-from ratchet.sinks import catalog, delta, erasures, released, retention
+from ratchet.sinks import catalog, delta, erasures, narrowing, released, retention
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.port import Applied, Check, Delta, Rows, Sink, Stretch, Taken, Touched, Voted
 from ratchet.sinks.types import as_hashed, sql_type
 from ratchet.spec.columns import Column
-from ratchet.spec.types import Decimal, Integer, Type
+from ratchet.spec.types import Type
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -225,17 +224,9 @@ def _misfit(
     actual, stored = existing.get(column.name), table.c[column.name]
     if actual is None or catalog.is_type(conn, actual, sql_type(column.type)):
         return sa.false()
-    if not actual.type.startswith(("NUMERIC", "INTEGER", "BIGINT")):
+    if not actual.type.startswith(("NUMERIC", "INTEGER", "BIGINT", "DOUBLE")):
         return sa.false()
-    number = sa.cast(stored, sa.Numeric())
-    match column.type:
-        case Integer(bits):
-            scale, in_range = 0, number.between(Exact(-(2 ** (bits - 1))), Exact(2 ** (bits - 1) - 1))
-        case Decimal(precision, scale):
-            in_range = sa.func.abs(number) < Exact(10 ** (precision - scale))
-        case _:
-            return sa.false()
-    return written & ~(in_range & (number == sa.func.round(number, scale)))
+    return written & ~narrowing.fits(column.type, stored)
 
 
 class _Schemas:

@@ -14,6 +14,7 @@ from typing import Any
 import sqlalchemy as sa
 from sqlalchemy import FromClause, func
 
+from ratchet.sinks import narrowing
 from ratchet.sinks.keys import record_hash
 from ratchet.sinks.port import Voted
 from ratchet.spec.columns import Column
@@ -37,10 +38,11 @@ def fingerprint(rows: FromClause, columns: Sequence[Column], version: int = VERS
 
 def hash_sum(rows: FromClause, columns: Sequence[Column], version: int = VERSION) -> sa.ColumnElement[Any]:
     """Return the fingerprint as an aggregate, for a query that computes others in the same pass."""
+    values = {c: narrowing.for_fingerprint(c.type, rows.c[c.name]) for c in columns}
     if version == 1:
-        hashed = record_hash(rows.c[column.name] for column in columns)
+        hashed = record_hash(values[c] for c in columns)
     else:
-        hashed = record_hash([func.record_send(func.row(*(_canonical(c.type, rows.c[c.name]) for c in columns)))])
+        hashed = record_hash([func.record_send(func.row(*(_canonical(c.type, values[c]) for c in columns)))])
     return func.coalesce(func.sum(hashed), 0)
 
 

@@ -35,7 +35,7 @@ def find_mismatch(conn: Connection, sink: Sink, table: Table, columns: Mapping[s
                 f"declare that type, or run {alter} ALTER COLUMN {quoted} TYPE {expected}"
                 if sink.brings_table
                 else (
-                    "`ratchet migrate` only widens an integer to an integer and a decimal to a decimal, so for any "
+                    "`ratchet migrate` only widens a number to a type that holds all of its values, so for any "
                     "other change restore the old type and cast in the transform, give the new column another name, or "
                     "give the sink a new table and fill it with `ratchet replay`"
                 )

@@ -163,7 +163,8 @@ def register(
     renamed = [*renames.from_rules(before), *new_renames]
     fold = {**sink.meaning, "renamed": renamed} if renamed else sink.meaning
     if "types" in (before or {}):
-        fold = {**fold, "types": {column.name: str(column.type) for column in sink.declared if column.exact}}
+        types = {column.name: str(column.type) for column in sink.declared}
+        fold = {**fold, "types": {name: kind for name, kind in types.items() if widening.number_type(kind)}}
     conn.execute(
         upsert(targets)
         .values(schema=schema, name=name, pipeline=pipeline, fold=fold)

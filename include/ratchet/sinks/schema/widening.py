@@ -1,7 +1,6 @@
-"""Lossless changes of column types: wider integers, and decimals with more digits.
+"""Lossless changes of column types: wider numbers, and arrays of them.
 
-No stored hash changes. Fingerprints ignore the width and the scale of a number, and `verify` converts a value back to
-the type with which its checksum was computed.
+No stored hash changes, because `verify` converts a value back to the type with which its hash was computed.
 """
 
 from __future__ import annotations
@@ -24,9 +23,15 @@ from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import renames
 from ratchet.spec.columns import Column
 from ratchet.spec.quoting import command_for
-from ratchet.spec.types import BIGINT, INT, SMALLINT, Decimal, Integer, Type
+from ratchet.spec.types import BIGINT, DOUBLE, FLOAT, INT, SMALLINT, WIDER, Array, Decimal, Integer, Type
 
-_INTEGERS = {"SMALLINT": SMALLINT, "INTEGER": INT, "INT": INT, "BIGINT": BIGINT}
+_NAMED: dict[str, Type] = {
+    **{str(kind).upper(): kind for kind in (SMALLINT, INT, BIGINT, FLOAT, DOUBLE)},
+    "INTEGER": INT,
+    "REAL": FLOAT,
+    "DOUBLE PRECISION": DOUBLE,
+}
+_ARRAY = re.compile(r"ARRAY<([^<]+)>|(.+)\[\]")
 _DECIMAL = re.compile(r"(?:NUMERIC|DECIMAL)\((\d+),(\d+)\)")
 _MAX_PRECISION = 38
 _NEW_TABLE = "give the sink a new table and fill it with `ratchet replay`"
@@ -42,26 +47,38 @@ class Widened:
     after: str
 
 
-def number_type(name: str) -> Integer | Decimal | None:
-    """Parse an integer or decimal type, as PostgreSQL or a spec names it."""
+def number_type(name: str) -> Type | None:
+    """Parse the type of a number or an array of numbers, as PostgreSQL or a spec names it."""
+    if array := _ARRAY.fullmatch(name.upper()):
+        element = number_type(array[1] or array[2])
+        return Array(element) if element else None
     match = _DECIMAL.fullmatch(name.upper())
-    return Decimal(int(match[1]), int(match[2])) if match else _INTEGERS.get(name.upper())
+    return Decimal(int(match[1]), int(match[2])) if match else _NAMED.get(name.upper())
 
 
 def is_wider(new: Type | None, old: Type | None) -> bool:
     """Whether a column can change from `old` to `new` without rounding."""
-    if isinstance(new, Integer) and isinstance(old, Integer):
-        return new.bits > old.bits
+    if isinstance(new, Array) and isinstance(old, Array):
+        return is_wider(new.element, old.element)
+    if isinstance(new, Decimal) and isinstance(old, Integer):
+        return new.precision - new.scale >= len(str(2 ** (old.bits - 1)))
     if isinstance(new, Decimal) and isinstance(old, Decimal) and new != old and new.scale >= old.scale:
         # Sums have 38 digits and cannot gain any. PostgreSQL raises an error if a stored value no longer fits.
         return (
             new.precision - new.scale >= old.precision - old.scale or new.precision == old.precision == _MAX_PRECISION
         )
-    return False
+    return old is not None and new in WIDER.get(old, ())
+
+
+def scale_of(kind: Type | None) -> int | None:
+    """Return the scale of a decimal or of an array's decimals, and None for other types."""
+    element = kind.element if isinstance(kind, Array) else kind
+    return element.scale if isinstance(element, Decimal) else None
 
 
 def changes_scale(change: Widened) -> bool:
-    return change.before.partition(",")[2] != change.after.partition(",")[2]
+    before, after = (scale_of(number_type(name)) or 0 for name in (change.before, change.after))
+    return before != after
 
 
 def find(
@@ -90,6 +107,11 @@ def check(conn: Connection, pipeline: str, sink: Sink, changes: Sequence[Widened
             raise NotMigrated(
                 f"{_problem(sink, [change])}, because a key with another scale is another key in Kafka and other "
                 f"systems. Keep the scale, or {_NEW_TABLE}."
+            )
+        if change.before == str(FLOAT) and change.column in (*sink.key_names, sink.meaning.get("order")):
+            raise NotMigrated(
+                f"{_problem(sink, [change])}, because rows are compared by it, and a stored float such as 0.1 differs "
+                f"from the same number as a double. Keep the type, or {_NEW_TABLE}."
             )
     declared = {destination.address for destination in sink.destinations}
     for each in (each for each in steps.destinations_of(conn, pipeline) if each.sink == sink.name):
@@ -131,8 +153,9 @@ def apply(conn: Connection, pipeline: str, sink: Sink, changes: Sequence[Widened
     has_view = sink.is_view and catalog.kind_of(conn, *sink.table)
     try:
         with views.recreating(conn, pipeline, sink, [each.column for each in changes]) if has_view else nullcontext():
-            for relation in map(catalog.relation_of, sink.tables):
-                _alter(conn, relation, [change for change in changes if change.table == ".".join(relation)])
+            for table in sink.tables:
+                name = ".".join(catalog.relation_of(table))
+                _alter(conn, table, [change.column for change in changes if change.table == name])
     except (errors.DependentObjectsStillExist, errors.FeatureNotSupported) as error:
         dependents = "; ".join((error.diag.message_detail or str(error)).splitlines()).replace("rule _RETURN on ", "")
         raise NotMigrated(
@@ -152,12 +175,13 @@ def with_stored_types(conn: Connection, relation: Relation, columns: Iterable[Co
     return tuple(replace(c, type=kind) if is_wider(kind := stored.get(c.name), c.type) else c for c in columns)
 
 
-def _alter(conn: Connection, relation: Relation, changes: Sequence[Widened]) -> None:
-    if not changes:
+def _alter(conn: Connection, declared: Table, names: Sequence[str]) -> None:
+    if not names:
         return
-    clause, table = sql.SQL("alter column {} type {}"), sql.Identifier(*relation)
+    clause, table = sql.SQL("alter column {} type {}"), sql.Identifier(*catalog.relation_of(declared))
     # The type names are generated, and contain no user input.
-    clauses = [clause.format(sql.Identifier(c.column), sql.SQL(cast("LiteralString", c.after))) for c in changes]
+    types = {name: sql.SQL(cast("LiteralString", catalog.type_of(conn, declared.c[name].type))) for name in names}
+    clauses = [clause.format(sql.Identifier(name), kind) for name, kind in types.items()]
     catalog.driver(conn).execute(sql.SQL("alter table {} {}").format(table, sql.SQL(", ").join(clauses)))
     # PostgreSQL discards the statistics of an altered column.
     catalog.driver(conn).execute(sql.SQL("analyze {}").format(table))
