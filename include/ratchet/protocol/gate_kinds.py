@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import statistics
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Annotated, Literal, cast
@@ -42,6 +43,13 @@ class Prepared:
     before: Mapping[str, int] = field(default_factory=dict[str, int])
     erased: int = 0
     """The number of records that were erased from the transaction. They must not make a ratio worse."""
+
+    @property
+    def tables(self) -> dict[str, tuple[Sink, Rows]]:
+        """The sinks that a Condition can read, by their names in its SQL."""
+        flat = {name: name.replace(".", "_") for name, (sink, _) in self.written.items() if not sink.is_direct}
+        uses = Counter(flat.values())
+        return {alias if uses[alias] == 1 else name: self.written[name] for name, alias in flat.items()}
 
     def rows(self, sink: str) -> int:
         """How many rows the transaction has in one sink with those that the votes name."""
@@ -155,7 +163,8 @@ class Condition(Gate, frozen=True):
     """A gate that is an SQL expression over the prepared rows, which must be true.
 
     A sink's prepared rows are a table with the sink's name (`schema_table` for `schema.table`), and so are
-    `dead_letters`; every other table is what it is in the database. Nothing can be written.
+    `dead_letters`; every other table is what it is in the database. Nothing can be written. If two sinks would get
+    the same name, write `"schema.table"` in double quotes.
     """
 
     kind: Literal["condition"] = "condition"
@@ -182,11 +191,7 @@ class Condition(Gate, frozen=True):
         return None
 
     def ask(self, conn: Connection, of: Prepared) -> Answer:
-        tables: list[CTE] = [
-            delta.select_rows(rows, sink).cte(name.replace(".", "_"))
-            for name, (sink, rows) in of.written.items()
-            if not sink.is_direct
-        ]
+        tables: list[CTE] = [delta.select_rows(rows, sink).cte(name) for name, (sink, rows) in of.tables.items()]
         try:
             # The expression is the spec's, which is code.
             with conn.begin_nested():

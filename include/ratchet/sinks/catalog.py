@@ -17,10 +17,13 @@ TABLES = ("r", "p", "f")
 
 
 def kind_of(conn: Connection, schema: str, name: str) -> str | None:
-    """Return a relation's `relkind`, such as `r` for a table and `v` for a view, or None if it does not exist."""
+    """Return a relation's `relkind`, such as `r` for a table and `v` for a view, or None if it does not exist.
+
+    An index counts as missing, because it may have to give up its name; see `schema.names`.
+    """
     query = sa.text(
         "select relkind::text from pg_class c join pg_namespace n on n.oid = relnamespace "
-        "where nspname = :schema and relname = :name"
+        "where nspname = :schema and relname = :name and relkind <> 'i'"
     )
     return conn.execute(query, {"schema": schema, "name": name}).scalar_one_or_none()
 
@@ -59,7 +62,7 @@ def columns_of(conn: Connection, relations: Iterable[Relation]) -> dict[Relation
         " a.attidentity = 'a' or a.attgenerated <> '' as is_filled"
         " from unnest(cast(:schemas as text[]), cast(:names as text[])) as wanted (schema, name)"
         " join pg_namespace n on n.nspname = wanted.schema"
-        " join pg_class c on c.relnamespace = n.oid and c.relname = wanted.name"
+        " join pg_class c on c.relnamespace = n.oid and c.relname = wanted.name and c.relkind <> 'i'"
         " join pg_attribute a on a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped"
         " join pg_type t on t.oid = a.atttypid"
         " left join pg_collation l on l.oid = a.attcollation and a.attcollation <> t.typcollation"
@@ -81,7 +84,7 @@ def missing_grants(conn: Connection, relations: Iterable[Relation]) -> dict[Rela
         " quote_ident(c.relname) as name, quote_ident(current_user) as quoted"
         " from unnest(cast(:schemas as text[]), cast(:names as text[])) as wanted (schema, name)"
         " join pg_namespace n on n.nspname = wanted.schema"
-        " join pg_class c on c.relnamespace = n.oid and c.relname = wanted.name order by 1, 2"
+        " join pg_class c on c.relnamespace = n.oid and c.relname = wanted.name and c.relkind <> 'i' order by 1, 2"
     )
     schemas, names = [schema for schema, _ in relations], [name for _, name in relations]
     result: dict[Relation, list[str]] = {}

@@ -456,7 +456,7 @@ class Keyed(Sink, frozen=True):
 
     def _named(self, what: str) -> str:
         """The name of a temporary table; two sinks of one name, in two schemas, have theirs at the same time."""
-        return delta.index_name(what, "_".join(self.table))
+        return delta.index_name(what, ".".join(self.table))
 
     def _noted(self, of: Delta, fingerprint: int) -> Applied:
         return {**self.noted(of), "fingerprint": _modulo(fingerprint), fingerprints.VERSION_KEY: fingerprints.VERSION}

@@ -20,6 +20,7 @@ from ratchet.sinks import catalog, views
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import compatibility, indexes, merge_rules, ownership, recreation, renames, widening
+from ratchet.sinks.schema.names import create_table, is_blocked, vacate
 from ratchet.sinks.schema.renames import Rename
 from ratchet.sinks.schema.validation import unknown_destinations
 from ratchet.sinks.schema.widening import Widened
@@ -213,7 +214,7 @@ def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due) -> None:
     for table in sink.tables:
         name = ".".join(catalog.relation_of(table))
         if table not in due.existing:
-            table.create(conn)
+            create_table(conn, table)
             replication.set_identity(conn, catalog.relation_of(table))
         for column in [column for of, column in made.columns if of == name]:
             _add(conn, table, column)
@@ -223,6 +224,7 @@ def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due) -> None:
             catalog.driver(conn).execute(sql.SQL("alter table {} alter column {} drop not null").format(*where))
     widening.apply(conn, pipeline, sink, made.widened)
     if sink.is_view and sink.tables:
+        vacate(conn, sink.table)
         shown = catalog.columns(conn, sink.table)
         views.create(conn, pipeline, sink, list(shown))
     merge_rules.register(conn, pipeline, sink, due.before, due.fresh)
@@ -295,6 +297,8 @@ def _check_kinds(conn: Connection, sink: Sink, kinds: dict[Table, str | None]) -
         raise NotMigrated(
             f"{where} does not exist, but the spec sets existing=True. Create the table, or remove existing=True."
         )
+    if is_blocked(conn, sink.table):
+        raise NotMigrated(f"{where} is an index that ratchet did not create. Rename the index or the sink.")
     shown = catalog.kind_of(conn, *sink.table)
     if sink.is_view and shown not in (None, "v"):
         raise NotMigrated(

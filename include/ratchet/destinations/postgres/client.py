@@ -39,6 +39,7 @@ from ratchet.ledger import iam
 from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound, driver_of
 from ratchet.ledger.work import Relation, counted
 from ratchet.sinks import catalog
+from ratchet.sinks.schema.names import is_blocked, vacate
 from ratchet.sinks.types import POSITION, TXID, sql_column, sql_type
 from ratchet.spec.columns import Column
 from ratchet.spec.quoting import command_for
@@ -286,7 +287,7 @@ class PostgresClient(Outside):
 
     def _exists(self, conn: Connection) -> bool:
         kind = catalog.kind_of(conn, *self._relation)
-        if kind is not None and kind not in catalog.TABLES:
+        if kind not in catalog.TABLES and (kind or is_blocked(conn, self._relation, ("_key", "_pkey"))):
             raise DestinationRefused(f"{self._where} already exists and is not a table. Use another name.")
         return kind is not None
 
@@ -295,6 +296,7 @@ class PostgresClient(Outside):
         schema, name = self._relation
         if not self._exists(conn):
             _make_schema(conn, schema)
+            vacate(conn, self._relation)
             key = PrimaryKeyConstraint(*(c.name for c in self._owner.key or (TXID, *POSITION)))
             columns = map(sql_column, self._owner.columns)
             Table(name, MetaData(), *columns, key, schema=schema).create(conn)

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from sqlalchemy import Connection, MetaData, Table, text
+from sqlalchemy import Connection, MetaData, Table, quoted_name, text
 from sqlalchemy.schema import CreateIndex, DropIndex
+
+from ratchet.sinks import catalog
+from ratchet.sinks.schema.names import alternative, available
 
 
 def missing(conn: Connection, table: Table, old_names: Mapping[str, str] | None = None) -> list[str]:
@@ -14,8 +17,12 @@ def missing(conn: Connection, table: Table, old_names: Mapping[str, str] | None 
     `old_names` maps the indexes to be renamed to their current names.
     """
     usable = _are_valid(conn, table)
+
+    def exists(name: str) -> bool:
+        return bool(usable.get(name) or usable.get(alternative(table.name, name)))
+
     names = [str(index.name) for index in table.indexes]
-    return sorted(name for name in names if not (usable.get(name) or usable.get((old_names or {}).get(name, name))))
+    return sorted(name for name in names if not (exists(name) or exists((old_names or {}).get(name, name))))
 
 
 def build(conn: Connection, table: Table, name: str) -> None:
@@ -27,8 +34,10 @@ def build(conn: Connection, table: Table, name: str) -> None:
     # Use a copy, because the table is also created inside database transactions, which forbid CONCURRENTLY.
     (index,) = (each for each in table.to_metadata(MetaData()).indexes if each.name == name)
     index.dialect_options["postgresql"]["concurrently"] = True
-    if name in _are_valid(conn, table):
+    for invalid in {name, alternative(table.name, name)} & _are_valid(conn, table).keys():
+        index.name = quoted_name(invalid, None)
         conn.execute(DropIndex(index, if_exists=True))
+    index.name = quoted_name(available(conn, catalog.relation_of(table), name), None)
     conn.execute(CreateIndex(index))
 
 

@@ -21,6 +21,7 @@ from ratchet.ledger.transactions import is_in
 from ratchet.ledger.work import Relation
 from ratchet.sinks import catalog
 from ratchet.sinks.port import Sink
+from ratchet.sinks.schema.names import rename_index
 from ratchet.spec.quoting import sql_name
 
 Rename = Sequence[str]
@@ -123,7 +124,7 @@ def apply(conn: Connection, sink: Sink, renamed: Sequence[Renamed]) -> None:
     for relation in map(catalog.relation_of, sink.tables):
         _alter(conn, relation, [(old, new) for table, old, new in renamed if table == ".".join(relation)])
     for new, old in sink.renamed_indexes.items():
-        _rename_index(conn, sink.home[0], old, new)
+        rename_index(conn, sink.home, old, new)
 
 
 def _columns_to_rename(
@@ -202,10 +203,3 @@ def _alter(conn: Connection, relation: Relation, columns: Iterable[tuple[str, st
     for old, new in dict.fromkeys(columns):
         names = sql.Identifier(*relation), sql.Identifier(old), sql.Identifier(new)
         catalog.driver(conn).execute(sql.SQL("alter {} {} rename column {} to {}").format(kind, *names))
-
-
-def _rename_index(conn: Connection, schema: str, old: str, new: str) -> None:
-    """Rename an index if it exists and the new name is free."""
-    if catalog.kind_of(conn, schema, old) == "i" and catalog.kind_of(conn, schema, new) is None:
-        names = sql.Identifier(schema, old), sql.Identifier(new)
-        catalog.driver(conn).execute(sql.SQL("alter index {} rename to {}").format(*names))
