@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import cast
 
@@ -15,15 +14,13 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_row, move, read_transaction
-from ratchet.protocol import stricter_decoders
+from ratchet.protocol import stricter_decoders, waivers
 from ratchet.protocol.applied import newest_whole, voted_of
-from ratchet.protocol.gate_kinds import Answer, Gate, Prepared
+from ratchet.protocol.gate_kinds import Gate, Prepared
 from ratchet.protocol.votes import read_votes, rows_of
 from ratchet.sinks import stage
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-
-_WAIVED = "waived"
 
 
 def judge(ledger: Ledger, spec: Pipeline, row: Transaction) -> None:
@@ -41,8 +38,7 @@ def judge(ledger: Ledger, spec: Pipeline, row: Transaction) -> None:
         erased = record_erasures.count(conn, spec.name, row.txid) if row.revision else 0
         prepared = replace(_prepared(conn, spec, row), erased=erased)
         said = {gate.title: cast(Gate, gate).ask(conn, prepared) for gate in spec.gates}
-        for title in _waived(conn, row, said) if erased else ():
-            said[title] |= {"yes": True, _WAIVED: True, "why": f"waived after an erasure: {said[title]['why']}"}
+        said = {gate.title: waivers.reconsider(conn, row, gate, prepared, said[gate.title]) for gate in spec.gates}
         if is_upgrade and (objection := stricter_decoders.objection(conn, prepared)):
             said[stricter_decoders.TITLE] = objection
     if not said:
@@ -59,17 +55,6 @@ def judge(ledger: Ledger, spec: Pipeline, row: Transaction) -> None:
             history.record(conn, now, who=row.run_id, move="verdict", detail={"gates": said})
     if noes:
         raise Refused(f"{row.pipeline}: {row} is aborted: {'; '.join(noes)}")
-
-
-def _waived(conn: Connection, row: Transaction, answers: Mapping[str, Answer]) -> list[str]:
-    """Select the gates that fail because of an erasure: nothing else has changed, or they were waived before."""
-    previous = newest_whole(conn, row.pipeline, row.txid, State.COMMITTED)
-    if previous is None:
-        return []
-    failed = [title for title, answer in answers.items() if not answer["yes"]]
-    if previous.code_hash == row.code_hash and record_erasures.outdated(conn, row.pipeline, row.txid, row.txid):
-        return failed
-    return [title for title in failed if _WAIVED in (previous.verdict or {}).get(title, ())]
 
 
 def _is_over(now: Transaction, row: Transaction) -> bool:
