@@ -106,7 +106,7 @@ class Deployment(Line):
         query = f"select max(committed_at) from ratchet.transactions where pipeline = %s and txid in ({txids})"
         assert self.query(query, self.name, ids)[0].max < datetime.fromisoformat(ended)
 
-    def watch_backfill(self, days, factor):
+    def watch_backfill(self, days, factor, state="success"):
         """Check each day as soon as its run is green, and return the runs by day."""
         green = {}
 
@@ -115,7 +115,7 @@ class Deployment(Line):
             for run in self._ok(self._http.get(f"/dags/{self.name}/dagRuns", params=query)).json()["dag_runs"]:
                 day = datetime.fromisoformat(run["logical_date"]).astimezone(self.zone).date()
                 if day in days and day not in green:
-                    assert run["state"] == "success", run["note"] or self.last_log(run["dag_run_id"], "begin")[-3000:]
+                    assert run["state"] == state, run["note"] or self.last_log(run["dag_run_id"], "begin")[-3000:]
                     self.check_day(day, factor, run["end_date"])
                     green[day] = run
             return len(green) == len(days)

@@ -36,8 +36,8 @@ def test_corrections_during_an_outage(deployed, servers):
         assert "v_sum 5 → 10" in preview and "whether Kafka" not in preview
 
         pipeline.start_backfill(pipeline.midnight(DAYS[0]), pipeline.midnight(DAYS[0]), reprocess="completed")
-        note = pipeline.watch_backfill(DAYS[:1], 2)[DAYS[0]]["note"]
-        assert "complete for the records already loaded" in note and "is unreachable" in note
+        note = pipeline.watch_backfill(DAYS[:1], 2, "failed")[DAYS[0]]["note"]
+        assert "may have records that are not loaded" in note and "is unreachable" in note
 
         pipeline.multiply(3)
         pipeline.clear(run := pipeline.claimant(1))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Protocol
 from uuid import UUID
@@ -98,6 +99,10 @@ class MetadataClient(Client):
         elif subscription.pattern is None:
             by_topic = self._described([*dict.fromkeys((*subscription.names, *extra_names))], may_lack=known.may_lack)
         else:
+            if known.must_see:
+                # A list of all topics omits those without DESCRIBE, but a request by name reports them.
+                with suppress(UnknownTopic):
+                    self._described([*known.topics.present.ids], may_lack=True)
             by_topic = self._matching(subscription, extra_names)
         for name, metadata in by_topic.items():
             if "READ" not in (metadata.get("authorized_operations") or ["READ"]):

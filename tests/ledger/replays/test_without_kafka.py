@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from ratchet import Upsert
-from ratchet.errors import BrokerUnreachable, RecordsLost, TopicChanged, UnknownTopic
+from ratchet.errors import BrokerUnreachable, NotGranted, RecordsLost, SettingsError, TopicChanged, UnknownTopic
 from ratchet.ledger import kept
 from ratchet.ledger.topics import LineTopic, Topics
 from ratchet.operate.replays import advice, plan, replay
@@ -19,6 +19,7 @@ from ratchet.protocol.votes import take_try
 from .test_backfills import AUDIT, Runs, declare, records
 
 FAULTS = {"unreachable": BrokerUnreachable, "deleted": UnknownTopic, "recreated": TopicChanged, "expired": RecordsLost}
+FAULTS |= {"forbidden": NotGranted, "misconfigured": SettingsError}
 
 
 def keeping(field="wrong", **options):
@@ -41,6 +42,8 @@ class Outage(Runs):
                 return offsets
             case "recreated":
                 return replace(offsets, topics=Topics((LineTopic("sales", "another id"),)), stable={0: 1})
+            case "emptied":
+                return replace(offsets, topics=Topics((LineTopic("sales", "another id"),)), stable={0: 0})
             case "expired":
                 return replace(offsets, beginning=offsets.stable)
         raise FAULTS[self.fault](f"the topic is {self.fault}")
@@ -74,24 +77,45 @@ def box(postgres):
 @pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     ("fault", "load"),
-    [(fault, load) for fault in FAULTS for load in ("unread", "abandoned")] + [("expired", "halted")],
+    [(fault, "unread") for fault in FAULTS if fault != "deleted"]
+    + [(fault, "abandoned") for fault in ("unreachable", "deleted", "recreated", "expired")]
+    + [("expired", "halted")],
 )
-def test_backfill_reports_the_unchecked_load(box, fault, load):
+def test_backfill_replays_and_fails_for_the_unchecked_load(box, fault, load):
     box._append(records(1))
     for attempt in range({"unread": 0, "abandoned": 1, "halted": box.spec.max_failures}[load]):
         box.abandon(f"load_{attempt}", FAULTS[fault]("a test"))
     box.deploy(keeping("correct"))
     box.fault, box.requests = fault, 0
     succeeded, summary = box.complete(box.backfill(1))
-    assert succeeded and box.values() == [1, -3], summary
-    assert "complete for the records already loaded" in summary and "Kafka was not checked" in summary
-    assert FAULTS[fault].code in summary and box.requests == 1
+    assert not succeeded and box.values() == [1, -3], summary
+    assert "may have records that are not loaded" in summary and FAULTS[fault].code in summary
+    assert box.requests == (2 if (fault, load) == ("recreated", "unread") else 1)
 
 
 @pytest.mark.slow
-def test_only_dates_within_the_kept_history_succeed(box):
+@pytest.mark.parametrize("fault", ["deleted", "emptied"])
+def test_backfill_succeeds_with_the_topic_gone(box, fault):
+    box.deploy(keeping("correct"))
+    box.fault = fault
+    succeeded, summary = box.complete(box.backfill(1))
+    assert succeeded and box.values() == [1, -3], summary
+    assert "complete for the records already loaded" in summary and "a topic is gone" in summary
+
+
+@pytest.mark.slow
+def test_backfill_fails_if_a_deleted_topic_had_a_backlog(box):
+    box._append(records(4, 1))
+    box.finish(replace(box.runner("load"), max_records=1).begin())
+    box.fault = "deleted"
+    succeeded, summary = box.complete(box.backfill(1))
+    assert not succeeded and "may have records that are not loaded" in summary
+
+
+@pytest.mark.slow
+def test_backfill_succeeds_once_kafka_answers(box):
     box.fault = "unreachable"
-    assert box.complete(box.backfill(2))[0]
+    assert not box.complete(box.backfill(2))[0]
     with pytest.raises(BrokerUnreachable):
         box.backfill(4)
     box.fault = "expired"

@@ -100,7 +100,8 @@ class Runner:
                 if not unloaded.is_optional(conn, self.spec, period):
                     raise
                 request = creation.for_period(conn, self.spec, self.run, period, since, {})
-            return unloaded.skip(self.spec, request, error)
+            exhausted = unloaded.is_exhausted(self.ledger, self.spec, self.kafka_offsets, error)
+            return unloaded.skip(self.spec, request, error, exhausted=exhausted)
         with self.ledger.snapshot() as conn:
             return creation.for_period(conn, self.spec, self.run, period, since, ends)
 

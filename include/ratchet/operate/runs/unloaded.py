@@ -1,4 +1,7 @@
-"""Lets a Backfill replay kept records while Kafka cannot supply the records that are not loaded yet."""
+"""Lets a Backfill replay kept records while Kafka cannot supply the records that are not loaded yet.
+
+Such a run succeeds only if Kafka confirms that a topic is gone and nothing is left to load.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +10,9 @@ from datetime import UTC, datetime
 
 from sqlalchemy import Connection, select
 
-from ratchet.errors import GONE, RatchetError, RecordsLost, TombstonesLost
+from ratchet.errors import GONE, RatchetError, RecordsLost, TombstonesLost, TopicChanged, UnknownTopic
 from ratchet.ledger import kept
+from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import END_OF_TIME, Period
 from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Line, Transaction
@@ -17,14 +21,15 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_in, read_line
 from ratchet.ledger.work import clause
 from ratchet.protocol import halts, offline, tombstones
+from ratchet.protocol.due import KafkaOffsets
 from ratchet.protocol.halt_report import why_halted
 from ratchet.protocol.offsets import topics
 from ratchet.protocol.plan import check_readable, course_of, read_ranges
 from ratchet.protocol.time_ranges import overlapping
-from ratchet.source.offsets import TopicOffsets
+from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
-_WARNING = "WARNING: Kafka was not checked for unloaded records of these dates, and none were loaded"
+_WARNING = "WARNING: a topic is gone, and any records that were never loaded from it are lost"
 _LOSS_CODES = frozenset(error.code for error in (*GONE, TombstonesLost))
 
 
@@ -71,10 +76,44 @@ def _check_unread(conn: Connection, spec: Pipeline, line: Line, row: Transaction
             raise RecordsLost(f"retention has deleted records of {row}, which is not committed")
 
 
-def skip(spec: Pipeline, request: Request, error: RatchetError) -> Request:
-    """Return the request without its load, and with a warning that gives the reason."""
-    cause = clause(error).removeprefix(f"{spec.name}: ")
-    return replace(request, unplanned=None, notes=[f"{_WARNING}: {cause} ({error.code}).", *request.notes])
+def is_exhausted(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets, error: RatchetError) -> bool:
+    """Return whether the error comes from a deleted topic, and neither Kafka nor the ledger shows unloaded records."""
+    if not isinstance(error, UnknownTopic | TopicChanged):
+        return False
+    with ledger.snapshot() as conn:
+        line = read_line(conn, spec.name)
+        if line is None or line.in_flight:
+            return False
+        loaded = course_of(conn, line).previous
+    due = {int(partition): end for partition, end in (line.due or {}).items()}
+    if any(end > loaded.get(p, 0) and not line.topics.is_left(p) for p, end in due.items()):
+        return False
+    try:
+        # The first request fails if any topic is missing, and this one only if all are.
+        offsets = kafka_offsets(None, KnownLogs(line.topics, may_lack=True, must_see=True))
+    except offline.KAFKA_ERRORS as second:
+        return isinstance(second, UnknownTopic)
+    known, current = line.topics.present.ids, offsets.topics.ids
+    intact = {name for name, topic_id in known.items() if current.get(name) == topic_id}
+    for partition, end in {**offsets.stable, **offsets.end}.items():
+        name = offsets.topics.name(partition)
+        if (name in known or spec.source.wants(name)) and end != (loaded.get(partition, 0) if name in intact else 0):
+            return False
+    # With all of its topics intact, the pipeline has a wrong name in its spec.
+    return len(intact) < len(known)
+
+
+def skip(spec: Pipeline, request: Request, error: RatchetError, *, exhausted: bool) -> Request:
+    """Return the request without its load. Unless the source is `exhausted`, the run fails after its replays."""
+    cause = f"{clause(error).removeprefix(f'{spec.name}: ')} ({error.code})"
+    if exhausted:
+        return replace(request, unplanned=None, notes=[f"{_WARNING}: {cause}.", *request.notes])
+    failure = (
+        f"These dates may have records that are not loaded, and Kafka cannot supply them: {cause}. Kept records are "
+        "replayed regardless. Correct the cause and create a new Backfill of all runs, or replay without loading "
+        f"with `ratchet replay {spec.name} --from-time … --to-time …`."
+    )
+    return replace(request, unplanned=None, failure=" ".join(filter(None, [request.failure, failure])))
 
 
 def is_skipped(request: Request) -> bool:
