@@ -29,7 +29,7 @@ from ratchet.operate.verification.gaps import verify_gaps
 from ratchet.operate.verification.kept import verify_kept
 from ratchet.operate.verification.limits import changed_checks
 from ratchet.operate.verification.masking import masked_sum
-from ratchet.protocol.applied import are_applied, voted
+from ratchet.protocol.applied import are_applied, last_committed, voted
 from ratchet.protocol.delivery.deliver import Open, no_connections
 from ratchet.protocol.votes import work_as_committed
 from ratchet.sinks import erasures, retention
@@ -97,7 +97,7 @@ def verify(
             checks += _sink(conn, sink, line, since, keys_since, say)
         for totals in totals_of(spec):
             say(f"{spec.name}: {totals.name}")
-            checks += [_txids(conn, totals, line, since), totals.verify_state(conn, since, line.head)]
+            checks += [_txids(conn, totals, line, since), totals.verify_state(conn, since, last_committed(conn, line))]
         checks += verify_kept(conn, spec.name, since, say)
         checks += verify_gaps(conn, spec)
         # Last, so that a delivery that was in progress has had time to finish.

@@ -12,7 +12,7 @@ from typing import Any
 from sqlalchemy import ColumnElement, Connection, Executable, Row, Select, bindparam, func, select
 
 from ratchet.ledger.prebuilt import Param, Prebuilt
-from ratchet.ledger.rows import Transaction
+from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.protocol.votes import vote_from_json
@@ -36,6 +36,14 @@ def _newest_applied(pipeline: str) -> Select[Any]:
     return select(func.max(c.revision)).where(
         c.pipeline == pipeline, c.txid == bindparam("txid"), c.state == State.COMMITTED
     )
+
+
+def last_committed(conn: Connection, line: Line | None) -> int:
+    """Return the last txid that is committed or pruned, or 0. The head itself may be voided."""
+    if line is None:
+        return 0
+    query = select(func.max(transactions.c.txid)).where(*are_applied(line.pipeline, 1, line.head))
+    return conn.scalar(query) or line.pruned
 
 
 def newest_whole(conn: Connection, pipeline: str, txid: int, *states: State) -> Transaction | None:

@@ -25,7 +25,7 @@ from ratchet.operate.verify import verify
 from ratchet.protocol.compact import compact
 from ratchet.sinks import bulk_merge
 from ratchet.sinks.totals import update
-from ratchet.testing import Endpoint, Record, Sandbox
+from ratchet.testing import Endpoint, Record, Sandbox, run
 from tests.ledger.recomputing import recomputed
 from tests.ledger.running import here
 from tests.participants.readers import tuples
@@ -99,7 +99,7 @@ def test_totals_equal_a_group_by(sandbox, monkeypatch, parent, bulk):
         box.replay(txid, records) if txid else box.commit(records)
         expected = tuples(box, "select city, shop, sum(amount), sum(fee) as fees from sales group by 1, 2")
         assert Counter(rows(box, "report.groups", "city, shop, amount_sum, fee_sum")) == Counter(expected)
-        assert rows(box, columns="n") == tuples(box, "select count(*) from sales having count(*) > 0")
+        assert rows(box, columns="n") == tuples(box, "select count(*) from sales")
     assert box.verify() == []
 
 
@@ -112,7 +112,27 @@ def test_null_sums_and_empty_groups(sandbox):
     assert rows(box, "whole_copy", "amount_sum, n") == [(None, 1)]
     assert list(box.query("select * from copied")[0]) == ["shop", "amount_sum", "n", "_txid"]
     box.commit([Record(None, key="b")])
-    assert rows(box, "copied") == rows(box, "whole_copy", "n") == []
+    assert rows(box, "copied") == [] and rows(box, "whole_copy", "amount_sum, n") == [(None, 0)]
+    box.replay(3, [sale("b", "x", 2)])
+    assert rows(box, "whole_copy", "amount_sum, n") == [(2, 1)] and box.verify() == []
+
+
+@slow
+@pytest.mark.parametrize("parent", ["upsert", "first"])
+def test_grand_total_of_an_empty_parent(sandbox, parent):
+    box = sandbox(spec(totals(key=None, to=COPY), parent=PARENTS[parent]))
+    assert run(box.spec, ["bad"])["totals"] == [{"amount_sum": None, "n": 0}]
+    for _ in range(2):
+        box.commit(["bad"])
+        assert rows(box, "copied", "amount_sum, n, _txid") == [(None, 0, 1)] and box.verify() == []
+    # Earlier releases deleted the row.
+    box.query("delete from totals; delete from copied")
+    assert box.verify()[0].startswith("1 group differs")
+    assert migrate(box.url, [box.spec]).undelivered_totals and rows(box, columns="n, _txid") == [(0, 2)]
+    assert not any(change.is_change for change in migrate(box.url, [box.spec]).sinks)
+    box.replay(1)
+    assert rows(box, "copied", "n") == [(0,)] and box.verify() == []
+    assert not any(check.faults or check.unchecked for check in tally(box._ledger, box.spec, box._open, contents=True))
 
 
 @slow

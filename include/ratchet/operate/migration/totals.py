@@ -7,8 +7,9 @@ from dataclasses import replace
 from sqlalchemy import DDL, Connection, tuple_, update
 
 from ratchet.ledger.schema import targets
-from ratchet.ledger.transactions import lock_pipeline
+from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.operate.delivery import undelivered_totals
+from ratchet.protocol.applied import last_committed
 from ratchet.sinks.exchanged import sinks_with_destinations
 from ratchet.sinks.lookup import all_sinks_of, totals_of
 from ratchet.sinks.tables import Made
@@ -28,13 +29,14 @@ def migrate_totals(conn: Connection, spec: Pipeline, rules: Rules, changes: list
     by_sink = {change.sink: change for change in changes}
     for totals in totals_of(spec):
         own, parent = by_sink[totals.name], by_sink[totals.parent.name]
-        if totals.table in changed or own.tables or own.columns or parent.tables or parent.renamed:
+        is_missing = totals.lacks_its_row(conn) and last_committed(conn, read_line(conn, spec.name))
+        if is_missing or totals.table in changed or own.tables or own.columns or parent.tables or parent.renamed:
             if (line := lock_pipeline(conn, spec.name)) is None:
                 # There is no row to lock before the first run, which must not commit rows during this migration.
                 conn.execute(DDL("lock table %(fullname)s in share mode").against(totals.parent.delta))
                 line = lock_pipeline(conn, spec.name)
             log = totals.name in sinks_with_destinations(conn, spec.name)
-            if recompute(conn, totals, log=log) and log and line:
+            if recompute(conn, totals, last_committed(conn, line), log=log) and log and line:
                 undelivered_totals.record(conn, line, totals.name, who)
             by_sink[totals.name] = replace(own, computed_from=totals.parent.name)
     return list(by_sink.values())

@@ -20,7 +20,7 @@ from ratchet.spec.types import BIGINT
 
 Query = Select[*tuple[Any, ...]]
 ROWS = "_rows"
-"""The number of the parent's rows in a group. A group without rows is deleted."""
+"""The number of the parent's rows in a group. A group without rows is deleted, unless the totals have no key."""
 DEFINITION = "of"
 """The merge rule that describes the query. It is null once a migration has retired the totals."""
 
@@ -82,7 +82,7 @@ class Totals(Accumulate, frozen=True):
         # A difference can exceed the column's type even if the resulting total does not.
         signed = [sa.cast(-values[n] if negate else values[n], sa.Numeric).label(n) for n in self.value_names]
         if not self.key:
-            return select(sa.true().label(ALL.name), *signed).select_from(rows).having(func.count() > 0)
+            return select(sa.true().label(ALL.name), *signed).select_from(rows)
         keys = [rows.c[name] for name in self.key_names]
         return select(*keys, *signed).group_by(*keys)
 
@@ -97,8 +97,14 @@ class Totals(Accumulate, frozen=True):
         zeros = (sa.literal(0).label(name) for name in self.value_names)
         return sa.union_all(wrong, select(surplus, *zeros)).cte("_corrections")
 
+    def lacks_its_row(self, conn: Connection) -> bool:
+        """Whether totals without a key are empty, as before the first commit or after an earlier release's deletion."""
+        return not self.key and not conn.scalar(select(select(self.target).exists()))
+
     def verify_state(self, conn: Connection, since: int, head: int) -> Check:
-        wrong = conn.execute(select(func.count()).select_from(self.corrections())).scalar_one()
+        # Totals without a key get their row with the first commit.
+        groups = self.corrections() if head else self.target
+        wrong = conn.execute(select(func.count()).select_from(groups)).scalar_one()
         fault = (
             f"{counted(wrong, 'group differs', 'groups differ')} from the rows of {self.parent.name}. To recompute the "
             f"totals, run `ratchet migrate` without {self.name} in the spec, and again with it"

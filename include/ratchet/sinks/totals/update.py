@@ -11,7 +11,7 @@ from ratchet.sinks.keys import count_rows, has_null, temporary
 from ratchet.sinks.port import Applied, Delta, Touched
 from ratchet.sinks.totals import key_log
 from ratchet.sinks.totals.sink import ROWS, Query, Totals, value_count
-from ratchet.sinks.types import TXID
+from ratchet.sinks.types import ALL, TXID
 
 MIN_SCAN_ROWS = 1_000
 """A smaller delta always searches the parent's index."""
@@ -45,7 +45,7 @@ class TotalsUpdate:
         """
         self._conn, self._totals, self._delta, self._number = conn, totals, delta, number
         self._temporary: list[Table] = []
-        if intact is not None:
+        if intact is not None or totals.lacks_its_row(conn):
             self._groups = totals.corrections(intact)
         else:
             self._groups = self._plan(revised) if revised or delta.rows.count else None
@@ -77,7 +77,8 @@ class TotalsUpdate:
         if not overwrites:
             # For the bare column, PostgreSQL would expect one row and might compare it with every key.
             is_new = rows.c._txid + 0 >= txid
-            return _plus_stored(totals, totals.aggregate(rows).where(is_new).cte("_difference"))
+            added = totals.aggregate(rows).where(is_new).having(func.count() > 0)
+            return _plus_stored(totals, added.cte("_difference"))
         before = self._save("before", totals.aggregate(rows, negate=True))
         both = _summed(totals, select(before), totals.aggregate(rows))
         is_changed = sa.or_(*(both.c[name] != 0 for name in totals.value_names))
@@ -121,10 +122,12 @@ def rows_if_damaged(conn: Connection, parent: Keyed, revised: Touched, head: int
     return parent.state_at(head).subquery("_intact") if parent.is_damaged(conn, revised, head) else None
 
 
-def recompute(conn: Connection, totals: Totals, *, log: bool) -> int:
+def recompute(conn: Connection, totals: Totals, last_txid: int, *, log: bool) -> int:
     """Correct the totals from all rows of the parent, outside a commit, and return the number of changed groups."""
     make_room(conn)
-    txid = conn.execute(select(func.max(totals.parent.target.c._txid))).scalar() or 0
+    txid = conn.execute(select(func.max(totals.parent.target.c._txid))).scalar() or last_txid
+    if not txid:
+        return conn.execute(sa.delete(totals.target)).rowcount
     return _store(conn, totals, totals.corrections(), txid, key_log.MIGRATION if log else None)
 
 
@@ -163,10 +166,11 @@ def _store(conn: Connection, totals: Totals, groups: FromClause, txid: int, log_
     values: dict[str, sa.ColumnElement] = {**dict(groups.c.items()), TXID.name: sa.literal(txid, sa.BigInteger)}
     for name in (column.name for column in totals.columns_of("sum")):
         values[f"{name}_sum"] = sa.case((groups.c[value_count(name)] > 0, groups.c[f"{name}_sum"]))
-    write = insert(table).from_select(list(values), select(*values.values()).where(groups.c[ROWS] > 0))
+    stays = groups.c[ROWS] > 0 if totals.key else groups.c[ALL.name].is_(True)
+    write = insert(table).from_select(list(values), select(*values.values()).where(stays))
     updates: dict[str, sa.ColumnElement] = {name: write.excluded[name] for name in totals.value_names}
     updates[TXID.name] = func.greatest(table.c._txid, write.excluded._txid)
-    empty = select(groups).where(groups.c[ROWS] <= 0).subquery("_empty")
+    empty = select(groups).where(~stays).subquery("_empty")
     statements = [
         write.on_conflict_do_update(index_elements=keys, set_=updates),
         *(sa.delete(table).where(same) for same in _key_conditions(table, empty, keys)),
