@@ -11,6 +11,7 @@ from rich.text import Text
 from ratchet.commands.output import print_lines
 from ratchet.errors import RatchetError, SettingsError, SpecError
 from ratchet.extras import check_spec
+from ratchet.operate.project.duration_warnings import duration_warnings
 from ratchet.operate.project.replay_limits import replay_warnings
 from ratchet.operate.project.spec_warnings import changelog_warnings, warnings_of
 from ratchet.operate.user_code import user_code_checks
@@ -40,7 +41,7 @@ def validate_specs() -> None:
             typer.echo(f"{spec.name}: {branch.source.title} → {transform} → {sinks}")
             for warning in (*warnings_of(branch), *changelog_warnings(branch, specs.values())):
                 typer.echo(f"warning: {warning}", err=True)
-        for warning in replay_warnings(spec):
+        for warning in (*duration_warnings(spec), *replay_warnings(spec)):
             typer.echo(f"warning: {warning}", err=True)
     for module, names in shadowed(specs):
         typer.echo(

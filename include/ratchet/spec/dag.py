@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import timedelta
-from typing import Annotated, Any, ClassVar, cast
+from typing import Annotated, Any, ClassVar, Self, cast
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
-from ratchet.spec.durations import capped
+from ratchet.spec.durations import capped, note_bare_numbers
 from ratchet.spec.reference import References
 
 _ORDER = "the ledger controls ordering and admission. Remove this argument"
@@ -37,6 +37,14 @@ class _Passed(BaseModel, frozen=True):
                     f"unsupported Airflow argument {name!r}. Supported arguments: {', '.join(cls.model_fields)}"
                 )
         return cast(object, given)
+
+    @model_validator(mode="wrap")
+    @classmethod
+    def _note_bare_numbers(cls, given: object, validate: Callable[[object], Self]) -> Self:
+        arguments = validate(given)
+        if isinstance(given, Mapping):
+            note_bare_numbers(arguments, cast("Mapping[str, object]", given))
+        return arguments
 
     @property
     def given(self) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from ratchet.errors import SpecError
 from ratchet.spec.columns import TABLE, parse_columns
+from ratchet.spec.durations import note_bare_numbers
 
 LONGEST_NAME = 63
 """PostgreSQL's limit for a name, in bytes."""
@@ -37,6 +38,7 @@ class Declaration(BaseModel, frozen=True):
                 for e in error.errors()
             )
             raise SpecError(problems) from None
+        note_bare_numbers(self, data)
 
     @classmethod
     def positional(cls) -> list[str]:
