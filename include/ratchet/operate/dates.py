@@ -18,11 +18,44 @@ from ratchet.ledger.period import Period
 _DAYS = ("%Y %m %d", "%d %m %Y", "%m %d %Y", "%d %B %Y", "%B %d %Y", "%Y %B %d")
 _MONTHS = ("%Y %m", "%m %Y", "%B %Y", "%Y %B")
 _WITHOUT_YEAR = ("%d %m", "%m %d", "%d %B", "%B %d", "%B", "%d %m %y", "%m %d %y", "%d %B %y", "%B %d %y")
-_TIMES = ("%H:%M", "%H:%M:%S", "%H:%M:%S.%f", "%I%p", "%I:%M%p", "%I:%M:%S%p")
+_TIMES = ("%H:%M", "%H:%M:%S", "%H:%M:%S.%f", "%I%p", "%I:%M%p", "%I:%M:%S%p", "%I:%M:%S.%f%p")
 _NAMED_DAYS = {"yesterday": -1, "today": 0, "tomorrow": 1}
 _AGO = re.compile(r"(\d{1,6}) (minute|hour|day|week)s? ago")
 _WITH_TIME = re.compile(r"(.+?)(?:T|,? (?:at )?)(\d\d?(?::[\d:.]+(?: ?[ap]m\b)?| ?[ap]m\b)) ?(\S*)", re.IGNORECASE)
 _OFFSET = re.compile(r"(?:UTC|GMT)?([+-])(\d\d?)(?::?(\d\d))?")
+_OFFSET_HOURS = {
+    *range(-12, 15),
+    -9.5,
+    -4.5,
+    -3.5,
+    -2.5,
+    3.5,
+    4.5,
+    5.5,
+    5.75,
+    6.5,
+    8.5,
+    8.75,
+    9.5,
+    10.5,
+    11.5,
+    12.75,
+    13.75,
+}
+"""The offsets that time zones have used in this century."""
+_WITH_ZONE = re.compile(
+    r"(.+?)(?: |(?<=\d)(?=Z$))((?:UTC|GMT)\S*|Z|[+-]\d\d:?\d\d|[a-z]+/[a-z]\S+|[a-z]{2,3}T)", re.IGNORECASE
+)
+_WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
+_WITH_WEEKDAY = re.compile(r"([a-z]{3,9})\.?,? (.+)", re.IGNORECASE)
+_SPELLINGS = (
+    (r"^((?:19|20)\d\d)(\d\d)(\d\d)(?=$|[ TZ])", r"\1-\2-\3"),
+    (r"(?<=\dT)(\d\d)(\d\d)(\d\d)", r"\1:\2:\3"),
+    (r"(?<=\dT)(\d\d)(\d\d)", r"\1:\2"),
+    (r"(:\d\d:\d\d)[.,](\d{1,6})\d{0,3}", r"\1.\2"),
+    (r"(?<=[\d ])([ap])\. ?m\b\.?", r"\1m"),
+)
+"""Substitutions for ISO 8601's basic format, a decimal comma, nanoseconds, and a.m. or p.m."""
 _EXAMPLES = "Use a form such as 2026-03-02, 2026-03-02 14:30, 2 March 2026, 2026-03 or yesterday."
 
 
@@ -65,12 +98,13 @@ def _bounds(text: str, zone: ZoneInfo, now: datetime) -> tuple[datetime, datetim
         instant = now - timedelta(**{f"{ago[2]}s": int(ago[1])})
         return instant, instant
     try:
-        parts = _WITH_TIME.fullmatch(text)
-        first, following = _days(parts[1] if parts else text, today)
+        standard = text
+        for pattern, replacement in _SPELLINGS:
+            standard = re.sub(pattern, replacement, standard, flags=re.IGNORECASE)
+        parts = _WITH_TIME.fullmatch(standard)
         if parts is None:
-            # If daylight saving skips or repeats midnight, this is still the day's first instant.
-            start, end = (datetime.combine(day, time(), zone).astimezone(UTC) for day in (first, following))
-            return start, end
+            return _whole_days(standard, zone, now)
+        first, following = _days(parts[1], today)
         clock = _readings(parts[2].replace(" ", ""), _TIMES)
         if not clock or (following - first).days > 1:
             raise SettingsError(f"{text!r} is not a valid date and time. {_EXAMPLES}")
@@ -80,9 +114,29 @@ def _bounds(text: str, zone: ZoneInfo, now: datetime) -> tuple[datetime, datetim
     return instant, instant
 
 
+def _whole_days(text: str, default: ZoneInfo, now: datetime) -> tuple[datetime, datetime]:
+    """Return the start and end of a day or month, which a time zone may follow."""
+    parts = _WITH_ZONE.fullmatch(text)
+    days, suffix = parts.groups() if parts and parts[2].lower() not in ("sept", "oct") else (text, "")
+    zone = _explicit_zone(suffix) or default
+    # If daylight saving skips or repeats midnight, this is still the day's first instant.
+    start, end = (datetime.combine(day, time(), zone) for day in _days(days, now.astimezone(zone).date()))
+    if suffix and _explicit_zone(suffix) is None:
+        # Noon exists on every day, so this checks only the abbreviation.
+        _instant(text, datetime.combine(start.date(), time(12)), suffix, default)
+    return start.astimezone(UTC), end.astimezone(UTC)
+
+
 def _days(text: str, today: date) -> tuple[date, date]:
     """Return the first day of a day or month, and the first day after it."""
     one, lower = timedelta(days=1), text.lower()
+    if (named := _WITH_WEEKDAY.fullmatch(lower)) and any(each.startswith(named[1]) for each in _WEEKDAYS):
+        day, following = _days(named[2], today)
+        if following - day > one:
+            raise SettingsError(f"{text!r} is not a valid date. {_EXAMPLES}")
+        if not (weekday := _WEEKDAYS[day.weekday()]).startswith(named[1]):
+            raise SettingsError(f"{text!r} has the wrong weekday: {day} is a {weekday.title()}. Correct one of them.")
+        return day, following
     if lower in _NAMED_DAYS:
         day = today + _NAMED_DAYS[lower] * one
         return day, day + one
@@ -139,5 +193,9 @@ def _explicit_zone(suffix: str) -> tzinfo | None:
         return UTC
     if offset := _OFFSET.fullmatch(suffix.upper()):
         readings = _readings(f"{offset[1]}{offset[2]:0>2}{offset[3] or '00'}", ["%z"])
-        return readings[0].tzinfo if readings else None
+        if not readings or (readings[0].utcoffset() or timedelta(0)) / timedelta(hours=1) not in _OFFSET_HOURS:
+            raise SettingsError(
+                f"No time zone has the offset {suffix!r}. For a range of times, give the start and the end separately."
+            )
+        return readings[0].tzinfo
     return parse_zone(suffix) if "/" in suffix else None
