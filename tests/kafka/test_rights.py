@@ -8,11 +8,14 @@ from uuid import uuid4
 import pytest
 from kafka.admin import ACL, ACLFilter, ACLOperation, ACLPermissionType, ResourcePattern, ResourceType
 
+from ratchet import Json, Topic
 from ratchet.dev.stack import Stack
-from ratchet.errors import OUTAGES, CompactedTopic, NotGranted
+from ratchet.errors import OUTAGES, CompactedTopic, NotGranted, UnknownTopic
+from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange
 from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.kafka import Kafka
+from ratchet.source.visibility import VisibleLogs
 
 ENOUGH = ("READ", "DESCRIBE_CONFIGS")
 
@@ -92,3 +95,16 @@ def test_the_columnar_source_names_the_right(guarded, bobs, topic, rights):
     with granted(guarded, *rights, topic=topic):
         said = refusal(lambda: list(ColumnarSource(bobs).read([OffsetRange(topic, 0, 0, 1)])))
     assert f"topic {topic!r}" in said and "READ" in said
+
+
+@pytest.mark.slow
+def test_a_hidden_topic_is_distinguished_from_a_deleted_one(guarded, bobs, topic):
+    def request(name):
+        client.offsets(
+            Topic(pattern=name, value=Json("a int")), None, VisibleLogs(Topics.one(name, "id"), may_lack=True)
+        )
+
+    with granted(guarded, *ENOUGH, topic="deleted"), Kafka(bobs) as client:
+        assert "DESCRIBE on topic" in refusal(lambda: request(topic))
+        with pytest.raises(UnknownTopic):
+            request("deleted")

@@ -15,6 +15,7 @@ from ratchet.errors import CompactedTopic, SettingsError, UnknownTopic
 from ratchet.ledger.topics import MOST_TOPICS, LineTopic, Topics, of_line, titled
 from ratchet.source.client import Client
 from ratchet.source.offsets import KnownLogs
+from ratchet.source.visibility import VisibleLogs
 
 _NO_TOPIC_IDS = ("None", str(UUID(int=0)))
 """The ids that the client reports when the brokers do not support topic ids."""
@@ -99,7 +100,7 @@ class MetadataClient(Client):
         elif subscription.pattern is None:
             by_topic = self._described([*dict.fromkeys((*subscription.names, *extra_names))], may_lack=known.may_lack)
         else:
-            if known.must_see:
+            if isinstance(known, VisibleLogs):
                 # A list of all topics omits those without DESCRIBE, but a request by name reports them.
                 with suppress(UnknownTopic):
                     self._described([*known.topics.present.ids], may_lack=True)

@@ -100,7 +100,7 @@ def test_destinations_get_the_commits_from_before_the_migration(sandbox):
     endpoints["other"] = Endpoint(box.url)
     box.commit(OLD)
     for name in ("events", "latest"):
-        detach(box._ledger, box.spec, f"other:copy.{name}", "a test", "me")
+        detach(box._ledger, "p", f"other:copy.{name}", "a test", "me")
     box.commit([OLD[0], LARGE])
     box.deploy(pipeline(WIDE, copied=True))
     for name in ("events", "latest"):

@@ -26,7 +26,8 @@ from ratchet.protocol.halt_report import why_halted
 from ratchet.protocol.offsets import topics
 from ratchet.protocol.plan import check_readable, course_of, read_ranges
 from ratchet.protocol.time_ranges import overlapping
-from ratchet.source.offsets import KnownLogs, TopicOffsets
+from ratchet.source.offsets import TopicOffsets
+from ratchet.source.visibility import VisibleLogs
 from ratchet.spec.pipeline import Pipeline
 
 _WARNING = "WARNING: a topic is gone, and any records that were never loaded from it are lost"
@@ -90,7 +91,7 @@ def is_exhausted(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets, er
         return False
     try:
         # The first request fails if any topic is missing, and this one only if all are.
-        offsets = kafka_offsets(None, KnownLogs(line.topics, may_lack=True, must_see=True))
+        offsets = kafka_offsets(None, VisibleLogs(line.topics, may_lack=True))
     except offline.KAFKA_ERRORS as second:
         return isinstance(second, UnknownTopic)
     known, current = line.topics.present.ids, offsets.topics.ids
