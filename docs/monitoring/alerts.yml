@@ -86,6 +86,13 @@ groups:
         annotations:
           summary: "{{ $labels.pipeline }}: sinks or destinations have {{ $value }} gaps"
           action: "`ratchet status {{ $labels.pipeline }}` shows how to fill or accept them"
+      - alert: RatchetPeriodsStalled
+        expr: ratchet_periods_overdue_seconds > 1800
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.pipeline }}: closing or announcing periods is {{ $value | humanizeDuration }} overdue"
+          action: "check `ratchet status {{ $labels.pipeline }}`, and that the DAG ratchet-periods is unpaused and succeeds"
       - alert: RatchetUnattended
         expr: ratchet_since_maintenance_seconds > 600
         labels: {severity: warning}

@@ -91,6 +91,7 @@ def test_promtool_finds_nothing_wrong_and_each_rule_fires_by_its_own_measure(tmp
         "RatchetDeadLetters": {"ratchet_recent_dead_letters": 2, "ratchet_recent_records": 100},
         "RatchetReplaysGivenUp": {"ratchet_replays_given_up": 1},
         "RatchetGaps": {"ratchet_gaps": 1},
+        "RatchetPeriodsStalled": {"ratchet_periods_overdue_seconds": 1900},
         "RatchetUnattended": {"ratchet_since_maintenance_seconds": 700},
         "RatchetServerDown": {"ratchet_up": 0},
         "RatchetNotWatched": {},

@@ -40,7 +40,7 @@ def run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, opens: Open, site: 
                 writer.write(sink, outputs[sink.name])
         votes = {name: vote_for([result] if result.rows else []) for name, result in writer.finish().items()}
     vote = Vote(len(positions), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, spec.code_hash, "test", {})
-    times = event_times.vote_of(spec.event_column, tally.event_spans)
+    times = event_times.vote_of(spec.event_column, tally.event_spans, spec.close, tally.period_spans)
     return replace(vote, drift=tally.stored_drift, event_times=times, **time_range(positions))
 
 

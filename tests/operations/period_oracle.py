@@ -153,10 +153,7 @@ class ClosingOracle(Oracle):
         """
         model = self.periods
         for event in events:
-            is_narrower = self.db.kept.has_event_time and event.until < model.closed_until
-            assert event.kind in model.causes and (is_narrower or event.until == model.closed_until), (
-                f"{event} has no reason"
-            )
+            assert event.kind in model.causes and event.until <= model.closed_until, f"{event} has no reason"
         rows = {
             (name, row)
             for name, sink in self.db.sinks.items()

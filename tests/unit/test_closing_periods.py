@@ -34,9 +34,9 @@ def test_refusal_names_the_alternative(changes, remedy):
 
 @pytest.mark.parametrize(
     ("zone", "hours", "warns"),
-    [("UTC", 24, False), ("Europe/Oslo", 1, False), ("Europe/London", 24, True), ("Asia/Kolkata", 1, True)],
+    [("UTC", 24, False), ("Europe/Oslo", 1, True), ("Europe/London", 24, True), ("Asia/Kolkata", 1, True)],
 )
-def test_warning_for_periods_that_span_local_midnight(zone, hours, warns):
+def test_warning_for_utc_periods_in_another_zone(zone, hours, warns):
     spec = pipeline(timezone=zone, close=Periods("at", every=hours * HOUR, lateness=HOUR))
     assert any("midnight UTC" in warning for warning in warnings_of(spec)) == warns
 

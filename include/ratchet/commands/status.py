@@ -36,7 +36,6 @@ def status(
 ) -> None:
     """Show each pipeline's head, alerts, unfinished work, stale periods, and how far back it can be corrected."""
     from ratchet.operate.delivery import undelivered_totals
-    from ratchet.operate.periods.progress import period_progress
     from ratchet.operate.snapshot.run_rate import find_excessive_runs
     from ratchet.operate.snapshot.status import statuses
     from ratchet.operate.snapshot.words import format_status
@@ -46,7 +45,6 @@ def status(
     specs = [load_pipeline(name)] if name else list(load_pipelines().values())
     listed = (_LISTED if name else 0) if last is None else last
     with ledger_of_environment() as ledger, ledger.snapshot() as conn:
-        periods = period_progress(conn, [spec.name for spec in specs])
         undelivered = {spec.name: undelivered_totals.addresses(conn, spec) for spec in specs}
         key_warnings = {spec.name: key_exemptions.warning(conn, spec) for spec in specs}
         by_name = statuses(conn, [spec.name for spec in specs])
@@ -58,7 +56,6 @@ def status(
         replace(
             each,
             excessive_runs=find_excessive_runs(spec, each.rate),
-            periods=periods.get(spec.name),
             undelivered_totals=undelivered[spec.name],
             key_warning=key_warnings[spec.name],
         )

@@ -1,4 +1,4 @@
 """The ledger's database: its connection, tables, rows, states and history.
 
-Imports: errors, values.
+Imports: errors, spec, values.
 """

@@ -133,9 +133,10 @@ def of_destination(conn: Connection, pipeline: str, address: str) -> list[Gap]:
 def _restate(conn: Connection, gap: Gap, filled: Txids) -> None:
     # Only a replay fills a sink's gap, and its commit has a restatement of its own.
     if gap.destination is not None and filled:
-        is_unbounded = gap.cause in (GapCause.RECOMPUTED, GapCause.UNKNOWN)
-        start = None if is_unbounded else periods.earliest_time(conn, gap.pipeline, filled.first)
-        periods.restate(conn, gap.pipeline, "fill", start, filled.last)
+        if gap.cause in (GapCause.RECOMPUTED, GapCause.UNKNOWN):
+            periods.restate(conn, gap.pipeline, "fill", txid=filled.last)
+        else:
+            periods.restate_fill(conn, gap.pipeline, filled)
 
 
 def _read(conn: Connection, *conditions: ColumnElement[bool]) -> list[Gap]:

@@ -9,11 +9,16 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from uuid import NAMESPACE_URL, uuid5
 
-from sqlalchemy import Connection, DateTime, func, insert, select, update
+from sqlalchemy import Connection, func, insert, select, update
 
+from ratchet.ledger import period_times
 from ratchet.ledger.cutoff import Cutoff
+from ratchet.ledger.period_times import ALL_TIMES, NO_START
 from ratchet.ledger.rows import PeriodState
-from ratchet.ledger.schema import period_events, periods, pipelines, transactions
+from ratchet.ledger.schema import period_events, periods, pipelines
+from ratchet.spec.calendar import Calendar
+from ratchet.values.time_spans import Spans, from_micros, to_micros
+from ratchet.values.txids import Txids
 
 CLOSE = "close"
 """The kind of event that closes periods. All others are restatements."""
@@ -63,35 +68,73 @@ def has_event(conn: Connection, pipeline: str, event_id: int, uid: str | None) -
     return recorded_at is not None and uid in (None, event_uid(pipeline, event_id, recorded_at))
 
 
-def earliest_time(conn: Connection, pipeline: str, txid: int) -> datetime | None:
-    """Return a lower bound for the records of `txid` and all later transactions, or None if there is none."""
-    state, c = read(conn, pipeline), transactions.c
-    if state is None or state.time_column is None:
-        return None
-    query = select(func.min(c.cutoff["time"].astext.cast(DateTime(timezone=True))))
-    is_bounded = func.bool_and(c.cutoff["column"].astext.is_not_distinct_from(state.time_column))
-    is_unpruned = func.min(c.txid) == txid
-    return conn.scalar(
-        query.where(c.pipeline == pipeline, c.txid >= txid, c.revision == 0).having(is_bounded, is_unpruned)
+def calendar_of(state: PeriodState) -> Calendar:
+    return Calendar(state.every, state.timezone)
+
+
+def lower_bound(times: Spans, limit: datetime) -> datetime | None:
+    """Return the earliest of these times and `limit`, or None if they have no start that a calendar can round."""
+    earliest = min([limit, *(from_micros(first) for first, _ in times)])
+    return earliest if earliest.year > 1 else None
+
+
+def announced_incomplete(conn: Connection, pipeline: str, txids: Txids) -> Spans:
+    """Return the periods whose closing listed one of these transactions as incomplete."""
+    c = period_events.c
+    query = select(c.from_time, c.until_time, c.incomplete).where(c.pipeline == pipeline, c.kind == CLOSE)
+    return tuple(
+        (to_micros(start) if start else NO_START, to_micros(until) - 1)
+        for start, until, listed in conn.execute(query.where(c.txid >= txids.first, func.cardinality(c.incomplete) > 0))
+        if any(txid in txids for txid in listed)
     )
 
 
 def reopen(conn: Connection, pipeline: str) -> PeriodState:
     """Revoke all closings with a restatement. The cutoff stays, so that no late record is loaded yet."""
-    restate(conn, pipeline, "reopen")
-    return change(conn, pipeline, closed_until=None, **NOT_CLOSING)
+    restate_unbounded(conn, pipeline, "reopen")
+    return change(conn, pipeline, closed_until=None, due_at=None, **NOT_CLOSING)
 
 
-def restate(
-    conn: Connection,
-    pipeline: str,
-    kind: str,
-    start: datetime | None = None,
-    txid: int | None = None,
-    end: datetime | None = None,
-) -> None:
-    """Record that any closed periods from `start` to `end` may change in this database transaction."""
+def restate_unbounded(conn: Connection, pipeline: str, kind: str) -> None:
+    """Restate all closed time, including that before the first record that the ledger knows."""
     state = read(conn, pipeline, lock=True)
-    until = min(state.closed_until, end or state.closed_until) if state and state.closed_until else None
-    if until and (start is None or start < until):
-        record(conn, pipeline, kind, start, until, txid)
+    if state and state.closed_until:
+        record(conn, pipeline, kind, None, state.closed_until, None)
+
+
+def restate_erasure(conn: Connection, pipeline: str, txids: Txids) -> None:
+    state = read(conn, pipeline, lock=True)
+    if state and state.time_column and state.closed_until:
+        restate(conn, pipeline, "erase", period_times.loaded(conn, pipeline, state.time_column, txids))
+
+
+def restate_fill(conn: Connection, pipeline: str, txids: Txids) -> None:
+    """Restate the periods of the transactions that a destination has received late, and those that listed them."""
+    state = read(conn, pipeline, lock=True)
+    if state and state.time_column and state.closed_until:
+        affected = period_times.with_successors(conn, pipeline, txids)
+        times = period_times.loaded(conn, pipeline, state.time_column, affected)
+        restate(conn, pipeline, "fill", times + announced_incomplete(conn, pipeline, txids), txids.last)
+
+
+def restate(conn: Connection, pipeline: str, kind: str, times: Spans = ALL_TIMES, txid: int | None = None) -> None:
+    """Record that the closed periods with these times may change in this database transaction.
+
+    Each run of consecutive periods is one event.
+    """
+    state = read(conn, pipeline, lock=True)
+    if not (state and state.closed_until):
+        return
+    calendar, runs = calendar_of(state), list[tuple[datetime | None, datetime]]()
+    earliest, closed = to_micros(state.earliest) if state.earliest else NO_START, to_micros(state.closed_until)
+    for first, last in sorted((earliest if first == NO_START else first, last) for first, last in times):
+        if first > (last := min(last, closed - 1)):
+            continue
+        start = lower_bound(((first, last),), state.closed_until)
+        start, end = start and calendar.start_of(start), min(calendar.end_of(from_micros(last)), state.closed_until)
+        if runs and (start is None or start <= runs[-1][1]):
+            runs[-1] = runs[-1][0], max(runs[-1][1], end)
+        else:
+            runs.append((start, end))
+    for start, end in runs:
+        record(conn, pipeline, kind, start, end, txid)

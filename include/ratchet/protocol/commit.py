@@ -495,6 +495,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         raise _IsAwaited
     if awaited and steps.behind(conn, line):
         raise _IsBehind
+    contenders = cutoffs.contenders(conn, line, replaced)
     for sink, of, left in replaced:
         with failing(spec, sink.name), updating_totals(conn, spec, now, sink, of, applied, left):
             committers.before_refold(sink, left)
@@ -507,7 +508,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         why = f"revision {row.revision} is committed"
         move(conn, original, State.COMMITTED, who=row.run_id, why=why, committed_at=func.clock_timestamp())
     if not repaired:
-        cutoffs.record_commit(conn, spec, line, now, original)
+        cutoffs.record_commit(conn, spec, line, now, original, contenders)
     if not repaired and now.releases is None:
         sink_gaps.record_replay(conn, spec, line, now)
         mirrors.record_commit(conn, spec, line, now)

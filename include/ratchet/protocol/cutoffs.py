@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Connection, exists, select, update
+from collections.abc import Iterable
+from functools import partial
+
+from sqlalchemy import Connection, func, select, update
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger import periods
+from ratchet.ledger import period_times, periods
 from ratchet.ledger.cutoff import Cutoff
-from ratchet.ledger.period import Period
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.transactions import is_repair_row
 from ratchet.protocol import event_times, sink_gaps
+from ratchet.sinks.first import First
+from ratchet.sinks.port import Delta, Sink, Taken, Touched
 from ratchet.spec.periods import PERIODS_DAG
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.txids import Txids
 
 
 def applicable(spec: Pipeline, cutoff: Cutoff | None) -> Cutoff | None:
@@ -44,9 +50,24 @@ def check(spec: Pipeline, line: Line) -> None:
         )
 
 
-def record_commit(conn: Connection, spec: Pipeline, line: Line, row: Transaction, original: Transaction) -> None:
-    """Record a commit's event times and its effect on closed periods. The caller has locked the pipeline and rows."""
-    affected = _record_event_times(conn, spec, line, row, original)
+def contenders(conn: Connection, line: Line, replaced: Iterable[tuple[Sink, Delta, Touched | Taken | None]]) -> Txids:
+    """Return the transactions whose rows in a First may gain or lose their key in a revision. Call before its merge."""
+    txids = Txids()
+    for sink, delta, touched in replaced if line.cutoff else ():
+        if isinstance(sink, First) and isinstance(touched, Touched):
+            txids |= Txids.of(conn.scalars(sink.contenders(delta, touched)))
+            txids |= Txids.between(touched.head + 1, line.head)
+    return txids
+
+
+def record_commit(
+    conn: Connection, spec: Pipeline, line: Line, row: Transaction, original: Transaction, others: Txids | None = None
+) -> None:
+    """Record a commit's event times and its effect on closed periods. The caller has locked the pipeline and rows.
+
+    `others` are a revision's `contenders`.
+    """
+    event_times.record_commit(conn, spec.event_column, row)
     c, cutoff = transactions.c, applicable(spec, row.cutoff)
     if original.cutoff and not cutoff:
         # Its late records are loaded now, and a replay must not reject them again.
@@ -54,32 +75,22 @@ def record_commit(conn: Connection, spec: Pipeline, line: Line, row: Transaction
         conn.execute(update(transactions).where(*revisions).values(cutoff=None))
     if not (row.revision and line.cutoff):
         return
-    if cutoff and any(sink.deduplicates_by for sink in spec.sinks):
-        # A later transaction's released duplicate, which can be of any age, may gain or lose its key.
-        unbounded = exists().where(c.pipeline == row.pipeline, c.txid > row.txid, c.revision == 0, c.cutoff.is_(None))
-        cutoff = None if conn.scalar(select(unbounded)) else cutoff
+    own, loaded = Txids.of([row.txid]), partial(period_times.loaded, conn, spec.name, line.cutoff.column)
+    times, state = loaded(own, row.revision), periods.read(conn, spec.name, lock=True)
+    if state and state.earliest:
+        periods.change(conn, spec.name, earliest=periods.lower_bound(times, state.earliest))
+    if row.releases is None:
+        gaps = sink_gaps.missing_txids(conn, spec, line).values()
+        if original.state == State.VOIDED or any(row.txid in gap for gap in gaps):
+            times += loaded(own) + periods.announced_incomplete(conn, spec.name, own)
+        else:
+            times += loaded(own, _replaced_revision(conn, row))
     kind = "replay" if row.releases is None else "release"
-    starts = filter(None, (cutoff and cutoff.time, affected and affected.start))
-    periods.restate(conn, row.pipeline, kind, max(starts, default=None), row.txid, affected and affected.end)
+    periods.restate(conn, spec.name, kind, times + loaded(others or Txids()), row.txid)
 
 
-def _record_event_times(
-    conn: Connection, spec: Pipeline, line: Line, row: Transaction, original: Transaction
-) -> Period | None:
-    """Store a commit's event times, and return the whole periods that a revision can change, if those are known."""
-    column, close = spec.event_column, spec.close
-    if not (row.revision and line.cutoff and column and close and close.column == column.name == line.cutoff.column):
-        event_times.record_commit(conn, column, row)
-        return None
-    # A later duplicate, with any event time, may gain or lose its key.
-    last = line.head if any(sink.deduplicates_by for sink in spec.sinks) else row.txid
-    were_recorded = event_times.were_recorded(conn, column, row, last)
-    if not (event_times.record_commit(conn, column, row) and were_recorded):
-        return None
-    # Every period that was announced as incomplete has to hear that its gap is filled.
-    if original.state == State.VOIDED or any(
-        row.txid in gap for gap in sink_gaps.missing_txids(conn, spec, line).values()
-    ):
-        return None
-    times = event_times.bounds(conn, column, row, last)
-    return times and Period(close.start_of(times[0]), close.start_of(times[1]) + close.every)
+def _replaced_revision(conn: Connection, row: Transaction) -> int:
+    """Return the load or replay whose result a replay replaces."""
+    c = transactions.c
+    earlier = c.pipeline == row.pipeline, c.txid == row.txid, c.revision < row.revision, c.state == State.COMMITTED
+    return conn.scalar(select(func.max(c.revision)).where(*earlier, c.releases.is_(None), ~is_repair_row())) or 0

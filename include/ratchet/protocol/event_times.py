@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from datetime import datetime
 from typing import Any
 
 from sqlalchemy import (
@@ -28,14 +27,20 @@ from ratchet.ledger.schema import event_ranges, slices, time_ranges, transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_repair_row
 from ratchet.spec.event_time import EventColumn
+from ratchet.spec.periods import Periods
 from ratchet.values.time_spans import Spans, merged, to_micros
 
 _E, _T = event_ranges.c, transactions.c
 
 
-def vote_of(column: EventColumn | None, spans: Spans) -> dict[str, Any] | None:
+def vote_of(
+    column: EventColumn | None, spans: Spans, close: Periods | None = None, period_spans: Spans = ()
+) -> dict[str, Any] | None:
     """Return the stored form of a slice's event times. It names the column, which is outside the code hash."""
-    return column and {"column": column.name, "definition": column.definition, "spans": spans}
+    vote: dict[str, Any] = {"column": column and column.name, "definition": column and column.definition}
+    if close:
+        vote["periods"] = {"column": close.column, "spans": period_spans}
+    return {**vote, "spans": spans} if column or close else None
 
 
 def _is_measured(column: EventColumn) -> ColumnElement[bool]:
@@ -50,8 +55,8 @@ def vote_may_overlap(column: EventColumn, period: Period) -> ColumnElement[bool]
     return (slices.c.records > 0) & (~_is_measured(column) | func.jsonb_path_exists(slices.c.event_times, path, limits))
 
 
-def record_commit(conn: Connection, column: EventColumn | None, row: Transaction) -> bool:
-    """Store the event times of a commit, and return whether all its slices have reported them."""
+def record_commit(conn: Connection, column: EventColumn | None, row: Transaction) -> None:
+    """Store the event times of a commit."""
     s, votes = slices.c, list[Spans | None]()
     if column:
         epoch = s.pipeline == row.pipeline, s.txid == row.txid, s.epoch == row.epoch
@@ -68,7 +73,6 @@ def record_commit(conn: Connection, column: EventColumn | None, row: Transaction
         is_whole = is_measured and row.releases is None
         coverage, revision = (Coverage.COMPLETE, row.revision) if is_whole else (Coverage.PARTIAL, None)
         widen(conn, row.pipeline, column.name, column.definition, [EventRange(row.txid, spans, coverage, revision)])
-    return is_measured
 
 
 def is_of(column: EventColumn) -> ColumnElement[bool]:
@@ -107,26 +111,6 @@ def replayed_by_other_column(
         was_removed = has_row(_E.revision < _T.revision) & ~has_row(_E.revision >= _T.revision)
         txids.update(conn.scalars(query.where(_T.revision > 0, was_removed)))
     return txids
-
-
-def were_recorded(conn: Connection, column: EventColumn, row: Transaction, last: int) -> bool:
-    """Return whether the results that preceded this commit, from its txid to `last`, recorded their event times.
-
-    A scan does not count, because the declaration that produced a result may have given other values.
-    """
-    is_other = (_T.txid != row.txid) | (_T.revision != row.revision)
-    recorded = has_row(_E.time_column == column.name, _E.coverage == Coverage.COMPLETE, _E.revision >= _T.revision)
-    return not conn.scalar(
-        select(exists().where(*_results(row.pipeline), _T.txid.between(row.txid, last), is_other, ~recorded))
-    )
-
-
-def bounds(conn: Connection, column: EventColumn, row: Transaction, last: int) -> tuple[datetime, datetime] | None:
-    """Return the earliest and latest event time from the row's txid to `last`, or None if there are no records."""
-    query = select(func.min(func.lower(_E.times)), func.max(func.upper(_E.times)))
-    query = query.where(_E.pipeline == row.pipeline, _E.txid.between(row.txid, last), _E.time_column == column.name)
-    earliest, latest = conn.execute(query).one()
-    return (earliest, latest) if earliest else None
 
 
 def prune(conn: Connection, pipeline: str, until: int) -> None:

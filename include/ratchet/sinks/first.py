@@ -7,14 +7,14 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self
 
 from pydantic import field_validator, model_validator
-from sqlalchemy import ColumnCollection, ColumnElement, Connection, FromClause, Select, Table, select
+from sqlalchemy import ColumnCollection, ColumnElement, CompoundSelect, Connection, FromClause, Select, Table, select
 
 from ratchet.ledger.work import OffsetRange
 from ratchet.sinks import delta
 from ratchet.sinks.bulk_merge import Update
 from ratchet.sinks.keyed import Keyed
-from ratchet.sinks.keys import distinct_on, txid_of_key
-from ratchet.sinks.port import Delta, Rows
+from ratchet.sinks.keys import distinct_on, same_keys, txid_of_key
+from ratchet.sinks.port import Delta, Rows, Touched
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.declaration import optional_sink_columns, sink_columns
@@ -94,6 +94,14 @@ class First(Keyed, frozen=True):
         keys = [deltas.c[name] for name in self.key_names]
         rows = select(*(deltas.c[name] for name in (*names, TXID.name)))
         return distinct_on(rows, *keys).order_by(*keys, *(deltas.c[name] for name in (TXID.name, *_ORDER)))
+
+    def contenders(self, of: Delta, touched: Touched) -> CompoundSelect[*tuple[Any, ...]]:
+        """Select the txids of the rows, besides a revision's own, that may lose or gain a key when it is merged."""
+        (same_key,) = same_keys(self.target, touched.keys, self.key_names)
+        old, new = self.target.c._txid, touched.folded.c._txid
+        # A released row can also precede a duplicate in its own transaction.
+        may_lose = old > of.txid if of.release is None else old >= of.txid
+        return select(old).join(touched.keys, same_key).where(may_lose).union(select(new).where(new > of.txid))
 
     def _fold_up_to(
         self, conn: Connection, of: Delta, folded: Table, wanted: Table, same_key: ColumnElement[bool], head: int

@@ -26,6 +26,11 @@ def event_spans(opened: Opened, column: EventColumn) -> Spans:
     return merged(span for array in arrays if len(array) for span in _spans(array, column.timezone))
 
 
+def period_spans(opened: Opened, column: str) -> Spans:
+    """Return the spans of a timestamp column that has no nulls, without the batch's dead letters."""
+    return merged(_spans(opened.rows.column(column), "UTC")) if opened.rows.num_rows else ()
+
+
 def _spans(array: pa.Array, timezone: str) -> list[tuple[int, int]]:
     if pa.types.is_date(array.type):
         zone = ZoneInfo(timezone)

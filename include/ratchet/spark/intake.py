@@ -31,6 +31,7 @@ from ratchet.spark.routing import reject_unrouted, split_by_topic
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
 from ratchet.spec.event_time import EventColumn
+from ratchet.spec.periods import Periods
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
 
@@ -61,6 +62,7 @@ class Intake:
     sinks: tuple[Sink, ...] = ()
     has_transform: bool = False
     event_column: EventColumn | None = None
+    close: Periods | None = None
     replay: SliceWork | None = None
     """The slice, if its records are compared with the result that it replaces."""
     kept: KeptSource | None = None
@@ -95,6 +97,7 @@ class Intake:
             routes={branch.source.title: cls.of(branch, topics, servers, None) for branch in branches},
             has_transform=spec.transform is not None,
             event_column=spec.event_column,
+            close=spec.close,
             sinks=tuple(sink for sink in sinks_of(spec) if sink.name != DEAD_LETTERS),
         )
 
@@ -181,6 +184,7 @@ class Intake:
         for piece in self.decode(self.keeping(inputs, tally, writer), tally):
             tally.add_event_times(piece, self.event_column)
             opened = reject_late(piece, self.cutoff)
+            tally.add_period_times(opened, self.close)
             tally.opened(opened)
             yield opened
 

@@ -131,7 +131,7 @@ def run_slice(
         cores=cores,
         earliest=tally.earliest,
         latest=tally.latest,
-        event_times=event_times.vote_of(spec.event_column, tally.event_spans),
+        event_times=event_times.vote_of(spec.event_column, tally.event_spans, spec.close, tally.period_spans),
         drift=tally.stored_drift,
         sightings=tally.stored_sightings if any(mirrors_of(spec)) else (),
         kept=kept if work.keeps else None,

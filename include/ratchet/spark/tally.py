@@ -14,9 +14,10 @@ import pyarrow.compute as pc
 from ratchet.formats.envelope import Opened
 from ratchet.ledger.manifest import Contents
 from ratchet.source.timestamps import clamped
-from ratchet.spark.event_times import event_spans
+from ratchet.spark.event_times import event_spans, period_spans
 from ratchet.spark.losses.report import Loss, combine_losses
 from ratchet.spec.event_time import EventColumn
+from ratchet.spec.periods import Periods
 from ratchet.values import sightings
 from ratchet.values.drift import Drift, combine
 from ratchet.values.kept_schemas import additions
@@ -44,6 +45,7 @@ class Tally:
     micros: tuple[int, ...] = ()
     """The minimum and maximum Kafka timestamp in microseconds, or nothing if there were no records."""
     event_spans: Spans = ()
+    period_spans: Spans = ()
     drift: tuple[Drift, ...] = ()
     losses: tuple[Loss, ...] = ()
     kept: Contents = field(default_factory=Contents)
@@ -104,6 +106,11 @@ class Tally:
         if column:
             self.event_spans = merged([*self.event_spans, *event_spans(batch, column)])
 
+    def add_period_times(self, batch: Opened, close: Periods | None) -> None:
+        """Record the times that assign a batch's rows to periods, once its late records are dead letters."""
+        if close:
+            self.period_spans = merged([*self.period_spans, *period_spans(batch, close.column)])
+
     def lost(self, losses: Iterable[Loss]) -> None:
         self.losses = combine_losses([*self.losses, *losses])
 
@@ -136,6 +143,7 @@ class Tally:
             total.good += report["good"]
             total._include(report["micros"])
             total.event_spans = merged([*total.event_spans, *report["event_spans"]])
+            total.period_spans = merged([*total.period_spans, *report["period_spans"]])
             total.cut += report["cut"]
             total.found |= set(report["found"])
             total._add_siblings(report["beside"])

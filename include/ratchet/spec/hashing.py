@@ -23,7 +23,7 @@ _PIPELINE_FIELDS = {"name", "source", "transform", "sinks", "gates", "private", 
 _IGNORED_FIELDS = {
     "Topic": "begin name pattern join limits ignored_fields",
     "DeclaredSink": "indexes keep renamed to",
-    "Periods": "every lateness reopen",
+    "Periods": "every lateness reopen timezone",
     "Lake": "upkeep",
     "Committer": "timeout revisable",
     "UserClassConfig": "timeout revisable",

@@ -2,58 +2,79 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from typing import Annotated
+from typing import Annotated, Literal
 
-from pydantic import Field, field_validator
+from pydantic import Field, ValidationError, field_validator
 
+from ratchet.spec.calendar import Calendar, check_time_zone
 from ratchet.spec.declaration import Declaration
 from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.source import Topic
-from ratchet.spec.types import TIMESTAMP
+from ratchet.spec.types import Timestamp
 
 PERIODS_DAG = "ratchet-periods"
 """No pipeline can have this name."""
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_DAY, _MINUTE = timedelta(days=1), timedelta(minutes=1)
 
 
 class Periods(Declaration, frozen=True):
     """Periods of event time that close, after which their records are late and become dead letters."""
 
     column: str = Field(kw_only=False)
-    """The source's `timestamp not null` column that assigns a record to its period."""
-    every: timedelta
-    """The length of a period, in whole minutes that divide a day. Periods are aligned with midnight UTC."""
+    """The source's `timestamp not null` column that assigns a record to its period, also with a unit such as
+    `timestamp(millis)`."""
+    every: timedelta | Literal["day", "week", "month"]
+    """A calendar day, a week from Monday, a month, or whole minutes that divide a day and are aligned with midnight."""
     lateness: Annotated[timedelta, Field(ge=timedelta(0), le=timedelta(days=3650))]
     """The minimum time after its end for which a period accepts records, by the ledger's clock."""
     reopen: bool = False
     """Stops closing, and announces that no period is final any longer, after which `close` can be removed."""
+    timezone: str | None = None
+    """The IANA time zone of the periods. It defaults to the pipeline's, or to UTC if `every` is a `timedelta`."""
 
-    @field_validator("every")
+    @field_validator("every", mode="wrap")
     @classmethod
-    def _divides_a_day(cls, every: timedelta) -> timedelta:
-        if every <= timedelta(0) or every % timedelta(minutes=1) or timedelta(days=1) % every:
-            raise ValueError(
-                "must be whole minutes that divide a day, such as timedelta(hours=1). For weeks or months, close days"
-            )
-        return every
+    def _is_length(cls, given: object, validate: Callable[[object], timedelta | str]) -> timedelta | str:
+        with suppress(ValidationError):
+            every = validate(given)
+            if isinstance(every, str) or (every > timedelta(0) and not (every % _MINUTE or _DAY % every)):
+                return every
+        raise ValueError('must be "day", "week", "month", or whole minutes that divide a day, like timedelta(hours=1)')
 
-    def due_until(self, now: datetime) -> datetime:
+    @field_validator("timezone")
+    @classmethod
+    def _is_time_zone(cls, name: str | None) -> str | None:
+        return None if name is None else check_time_zone(name)
+
+    def calendar(self, pipeline_timezone: str) -> Calendar:
+        """Return the boundaries that these periods have in a pipeline."""
+        if isinstance(self.every, str):
+            return Calendar(self.every, self.timezone or pipeline_timezone)
+        return Calendar("day" if self.every == _DAY else str(self.every // _MINUTE), self.timezone or "UTC")
+
+    def due_until(self, now: datetime, pipeline_timezone: str = "UTC") -> datetime:
         """Return the end of the last period whose lateness has passed."""
-        return self.start_of(now.astimezone(UTC) - self.lateness)
+        return self.start_of(now.astimezone(UTC) - self.lateness, pipeline_timezone)
 
-    def start_of(self, time: datetime) -> datetime:
+    def start_of(self, time: datetime, pipeline_timezone: str = "UTC") -> datetime:
         """Return the start of the period that contains a time."""
-        return _EPOCH + (time - _EPOCH) // self.every * self.every
+        return self.calendar(pipeline_timezone).start_of(time)
 
     def problems(self, source: Topic, sinks: Sequence[DeclaredSink], plan: str) -> Iterator[str]:
         """Yield the reasons why a pipeline with these parts cannot close periods."""
         column = next((each for each in source.columns if each.name == self.column), None)
         if self.column == "_timestamp":
             yield 'the time must be a declared column. Declare "at timestamp not null from _timestamp", and use "at"'
-        elif column is None or column.type != TIMESTAMP or column.nullable:
-            yield f'every record needs a time. Declare "{self.column} timestamp not null" in the source'
+        elif column is None or not isinstance(column.type, Timestamp):
+            yield (
+                f'every record needs a time. Declare "{self.column} timestamp not null" in the source, or '
+                f'"{self.column} timestamp(millis) not null" for a number of milliseconds'
+            )
+        elif column.nullable:
+            yield f'every record needs a time. Declare "{self.column} {column.type} not null" in the source'
         if source.deletes:
             yield "the source has deletions, which could change a closed period. Read a topic of immutable events"
         if plan == "interval":

@@ -7,12 +7,12 @@ import importlib
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
 from typing import Annotated, Any, Literal, cast
-from zoneinfo import ZoneInfo
 
 from pydantic import AfterValidator, Field, InstanceOf, SerializeAsAny, ValidationInfo, field_validator, model_validator
 
 from ratchet.errors import SpecError
 from ratchet.spec import code, hashing
+from ratchet.spec.calendar import check_time_zone
 from ratchet.spec.committer import Committer
 from ratchet.spec.dag import DagArguments
 from ratchet.spec.declaration import Declaration
@@ -52,7 +52,7 @@ class Pipeline(Declaration, frozen=True):
     """The cron expression or preset by which Airflow starts runs. Such a run, and those that follow it, take what has
     arrived when it begins, and no more; so does a run that a person starts."""
     timezone: str = "UTC"
-    """The IANA time zone of the schedule and of the dates in a replay, such as `"Europe/Berlin"`."""
+    """The IANA time zone of the schedule, calendar periods and the dates in a replay, such as `"Europe/Berlin"`."""
     runs: Arrivals | None = None
     """In place of a schedule: records start runs."""
     max_records: Annotated[int, Field(ge=1)] = 1_000_000
@@ -163,14 +163,7 @@ class Pipeline(Declaration, frozen=True):
             return combined_source(routes)
         return [sink for route in routes for sink in route.sinks] if info.field_name == "sinks" else None
 
-    @field_validator("timezone")
-    @classmethod
-    def _is_time_zone(cls, name: str) -> str:
-        try:
-            ZoneInfo(name)
-        except (KeyError, ValueError, OSError):
-            raise ValueError(f'{name!r} is not a time zone; use an IANA name such as "Europe/Berlin"') from None
-        return name
+    _check_time_zone = field_validator("timezone")(check_time_zone)
 
     @field_validator("transform", mode="before")
     @classmethod

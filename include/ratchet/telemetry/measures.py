@@ -60,6 +60,11 @@ GIVEN_UP = Metric(
     "Replays and releases that were given up, and not dismissed or requested again",
 )
 GAPS = Metric("ratchet.gaps", "{gap}", "Unaccepted gaps in sinks and attached destinations")
+PERIODS_OVERDUE = Metric(
+    "ratchet.periods.overdue",
+    "s",
+    "Time since a period was due to close, or a closing or restatement to be announced; absent without `close`",
+)
 UNDELIVERED = Metric(
     "ratchet.destination.lacks",
     "{step}",
@@ -136,6 +141,8 @@ def _status_points(status: Status) -> Iterator[Point]:
     yield point(GIVEN_UP, len(status.given_up_replays))
     detached = {entry.destination for entry in status.destinations if entry.detached_at}
     yield point(GAPS, sum(not gap.accepted and gap.destination not in detached for gap in status.gaps))
+    if status.periods:
+        yield point(PERIODS_OVERDUE, status.periods.overdue(status.at).total_seconds())
     for entry in status.destinations:
         destination_label = {DESTINATION: entry.destination}
         yield point(UNDELIVERED, entry.last - entry.step, **destination_label)

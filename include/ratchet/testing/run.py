@@ -137,6 +137,8 @@ def outputs_of(
         tally.opened(opened)
         tally.add_event_times(opened, spec.event_column)
     opened = reject_late(opened, work.cutoff if work else cutoff)
+    if tally is not None:
+        tally.add_period_times(opened, spec.close)
     if kind_of(spec).only_spark:
         from ratchet.testing.frames import transformed
 

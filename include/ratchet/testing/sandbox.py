@@ -251,7 +251,9 @@ class Sandbox:
             vote,
             earliest=tally.earliest,
             latest=tally.latest,
-            event_times=event_times.vote_of(self.spec.event_column, tally.event_spans),
+            event_times=event_times.vote_of(
+                self.spec.event_column, tally.event_spans, self.spec.close, tally.period_spans
+            ),
             drift=tally.stored_drift,
             sightings=tally.stored_sightings,
             kept=tally.kept if work.keeps else None,

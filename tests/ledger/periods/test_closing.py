@@ -65,7 +65,7 @@ def test_announcements_wait_for_destinations(postgres, tmp_path, way):
                 change()
             assert shop.close_periods(at(10.25)) is None
             shop.maintain()
-            assert shop.close_periods(at(10.25))[field] == span(None, 10)
+            assert shop.close_periods(at(10.25))[field] == span(9 if field == "restated" else None, 10)
 
 
 def test_void_is_reported_even_after_a_prune(shop, monkeypatch):
@@ -137,7 +137,7 @@ def test_dag_repeats_an_event_until_it_is_confirmed_and_reports_failures(shop, m
         events = defaultdict(Mock)
         result = close.execute({"outlet_events": events, "dag_run": Mock(conf=None)})
         asset, extra = events[dag.ALIAS].add.call_args.args
-        assert (asset.uri, extra["restated"]) == ("x-ratchet://sales/closed", span(None, 10))
+        assert (asset.uri, extra["restated"]) == ("x-ratchet://sales/closed", span(9, 10))
     with pytest.raises(AirflowFailException, match="new: .*ratchet migrate new.*sales: Kafka is down"):
         confirm.execute({"ti": Mock(xcom_pull=lambda task_ids: result)})
     monkeypatch.setattr(type(HOURLY), "due_until", lambda *_: at(10))

@@ -64,7 +64,10 @@ def test_detached_totals_are_listed_and_then_restated(postgres, how):
         shop.commit([sale(5, 9)])
         assert (announced(shop, 10), warehouse.query("table hourly")[0]["id_sum"]) == (([2], None), 10)
         attach(shop, table, how)
-        assert (announced(shop, 10), warehouse.query("table hourly")[0]["id_sum"]) == (([], span(None, 10)), 15)
+        assert (announced(shop, 10), warehouse.query("table hourly")[0]["id_sum"]) == (
+            ([], span(9 if how is How.ON else None, 10)),
+            15,
+        )
         assert announced(shop, 11) == ([], None)
 
 
@@ -81,9 +84,9 @@ def test_missed_late_release_is_restated_again_on_delivery(copied, lake):
     copied.commit([sale(2, 8)])
     detach(copied, lake)
     copied.release(2, late=True)
-    assert (announced(copied, 10), ids_in(lake)) == (([], span(None, 10)), [1])
+    assert (announced(copied, 10), ids_in(lake)) == (([], span(8, 9)), [1])
     attach(copied, lake)
-    assert (announced(copied, 10), ids_in(lake)) == (([], span(None, 10)), [1, 2])
+    assert (announced(copied, 10), ids_in(lake)) == (([], span(8, 9)), [1, 2])
 
 
 def test_skipped_commits_stay_listed_until_they_are_replayed(copied, lake):
@@ -150,12 +153,12 @@ def test_added_sink_and_void_are_listed_until_they_are_replayed(shop):
     shop.produce(sale(3, 10.5))
     actions.void(shop._ledger, shop.spec, shop.begin("voided").claim.txid, *AUDIT)
     shop.deploy(pipeline(sinks=[*pipeline().sinks, Append("more", columns=COLUMNS)]))
-    assert announced(shop, 11) == ([1, 2], span(None, 10))
+    assert announced(shop, 11) == ([1, 2], span(9, 10))
     replay.ask(shop._ledger, shop.spec, 2, 2, *AUDIT, voided=True)
     shop.commit()
     assert announced(shop, 12) == ([1], span(10, 11))
     shop.replay(1)
-    assert (announced(shop, 13), shop.ids("more")) == (([], span(None, 12)), [1, 2, 3])
+    assert (announced(shop, 13), shop.ids("more")) == (([], span(9, 12)), [1, 2, 3])
 
 
 def test_old_gap_lists_only_the_transactions_since_the_period_began(copied, lake):

@@ -38,10 +38,10 @@ def test_only_a_late_release_admits_late_records_and_a_replay_keeps_them(shop):
     assert (shop.ids(), shop.letters(), restated(shop)) == ([1, 2, 4], [2, 3], None)
     shop.close_periods(at(12.25))
     shop.replay(2)
-    assert (shop.ids(), shop.letters(), restated(shop)) == ([1, 2, 4], [2, 3], span(10, 12))
-    for revise in (partial(shop.release, late=True), shop.replay):
+    assert (shop.ids(), shop.letters(), restated(shop)) == ([1, 2, 4], [2, 3], span(10, 11))
+    for revise, until in ((partial(shop.release, late=True), 10), (shop.replay, 11)):
         revise(2)
-        assert (shop.ids(), shop.letters(), restated(shop)) == ([1, 2, 3, 4], [3], span(None, 12))
+        assert (shop.ids(), shop.letters(), restated(shop)) == ([1, 2, 3, 4], [3], span(9, until))
     assert shop.verify() == []
 
 
@@ -63,7 +63,7 @@ def test_other_requests_do_not_lose_a_late_release(shop, order):
         steps[step]()
     shop.abandon()
     shop.commit()
-    assert (shop.ids(), shop.letters(), restated(shop)) == ([1, 2, 3], [], span(None, 10))
+    assert (shop.ids(), shop.letters(), restated(shop)) == ([1, 2, 3], [], span(8, 9))
 
 
 @pytest.mark.slow
@@ -89,7 +89,7 @@ def test_replay_that_uncovers_a_released_duplicate_restates_its_period(postgres)
         restated(shop)
         shop.replay(2, [sale(3, 10.5)])
         assert shop.query("select at from sales where id = 2") == [{"at": at(8)}]
-        assert restated(shop) == span(None, 10)
+        assert restated(shop) == span(8, 9)
 
 
 @pytest.mark.slow
@@ -102,10 +102,10 @@ def test_deduplicated_totals_of_a_private_pipeline(postgres):
         shop.commit([sale(1, 9), sale(2, 9)])
         assert (shop.query("select n from totals"), restated(shop)) == ([{"n": 1}], None)
         shop.release(2, late=True)
-        assert (shop.query("select n from totals"), restated(shop)) == ([{"n": 2}], span(None, 10))
+        assert (shop.query("select n from totals"), restated(shop)) == ([{"n": 2}], span(9, 10))
         for sinks in ([unique], [unique, totals]):
             shop.deploy(pipeline(sinks=sinks, private=True))
-        assert restated(shop) == span(None, 10) and shop.verify() == []
+        assert restated(shop) == span(9, 10) and shop.verify() == []
 
 
 @pytest.mark.slow
@@ -119,7 +119,7 @@ def test_recomputed_totals_are_restated_once_their_destination_has_them(postgres
         shop.commit([sale(1, 9)])
         shop.close_periods(at(10.25))
         shop.deploy(pipeline(sinks=[unique, totals(sum="id int")]))
-        assert restated(shop) == span(None, 10)
+        assert restated(shop) == span(9, 10)
         if is_rebuilt:
             attach(shop._ledger, shop.spec, DeltaLake(str(tmp_path)).address, How.ANEW, *AUDIT, shop._open)
             assert restated(shop) == span(None, 10)
@@ -127,7 +127,7 @@ def test_recomputed_totals_are_restated_once_their_destination_has_them(postgres
             shop.commit([sale(2, 11)])
         assert restated(shop) is None
         shop.maintain()
-        assert restated(shop) == (None if is_rebuilt else span(None, 10))
+        assert restated(shop) == (None if is_rebuilt else span(9, 10))
         shop.commit([sale(3, 11)])
         assert restated(shop) is None
 
@@ -140,9 +140,9 @@ def test_erase_and_migrate_restate_only_if_they_change_a_sink(shop):
     shop.deploy(pipeline())
     assert restated(shop) is None
     erase.erase(shop._ledger, shop.spec, "sales", {"id": "1"}, *AUDIT)
-    assert restated(shop) == span(None, 10)
+    assert restated(shop) == span(9, 10)
     shop.deploy(pipeline(sinks=[*pipeline().sinks, Append("more", columns=COLUMNS)]))
-    assert restated(shop) == span(None, 10)
+    assert restated(shop) == span(9, 10)
     assert "closed periods are forgotten" in str(drop.drop(shop._ledger, "sales", *AUDIT).warnings)
     assert shop.query("table ratchet.periods") == shop.query("table ratchet.period_events") == []
 

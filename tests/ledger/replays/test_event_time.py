@@ -162,10 +162,8 @@ def test_pruned_dates_are_remembered(load, monkeypatch, first):
 
 
 @slow
-@pytest.mark.parametrize(
-    ("sink", "until"), [(Append("sales", columns="v bigint"), 6), (First("sales", key="v bigint not null"), 10)]
-)
-def test_restatement_is_bounded(load, sink, until):
+@pytest.mark.parametrize("sink", [Append("sales", columns="v bigint"), First("sales", key="v bigint not null")])
+def test_restatement_is_bounded(load, sink):
     def spec(at="at timestamp not null", **options):
         return declare(at=at, sinks=[sink], close=Periods("at", every=timedelta(1), lateness=timedelta(0)), **options)
 
@@ -180,9 +178,9 @@ def test_restatement_is_bounded(load, sink, until):
     assert box.close_periods(day(20))["closed"]
     scan(box)
     box.replay(1)
-    assert restated() == [None, day(20)]
+    assert restated() == [day(1), day(2)]
     box.replay(2)
-    assert restated() == [day(5), day(until)]
+    assert restated() == [day(5), day(6)]
     box.deploy(spec("at timestamp from shipped not null"))
     box.replay(3, accept_loss=True)
     assert restated() == [day(9), day(13)]

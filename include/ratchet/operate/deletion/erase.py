@@ -191,8 +191,10 @@ def record(
         history.record(conn, row, who=who, move=MOVE, detail=detail)
     erasures.record(conn, spec.name, sink.table, erased, who, reason)
     # Rows that were deleted from a direct sink are not counted if their transactions are pruned.
-    if (erased or sink.is_direct) and sink.name != DEAD_LETTERS:
+    if sink.is_direct and (line.pruned or not erased):
         periods.restate(conn, spec.name, MOVE)
+    elif erased and sink.name != DEAD_LETTERS:
+        periods.restate_erasure(conn, spec.name, Txids.of(erased))
     beyond = conn.execute(select(func.count()).select_from(transactions).where(*_pending_conditions(spec.name)))
     waiting = replays.waiting(conn, spec.name)
     rows = {txid: rows for txid, (rows, _) in sorted(erased.items())}

@@ -85,7 +85,7 @@ def record_restart(conn: Connection, line: Line | None, destination: Destination
             gaps.fill(conn, gap, gap.txids - Txids.of(remaining))
     if restart.skips_after is None or restart.is_unknown:
         # After a restore or damage, the rows change although no gap says so.
-        periods.restate(conn, destination.pipeline, "attach")
+        periods.restate_unbounded(conn, destination.pipeline, "attach")
     direct_sinks.record_surplus(conn, destination, restart.surplus, restart.who)
     skips = [asdict(skip) for skip in destination.skips[restart.cancelled_skips :]]
     position = {"step": restart.step, "token": restart.token, "since": restart.head, "started": True}

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from datetime import UTC
+from datetime import UTC, datetime
+from itertools import islice
 from typing import Any
 
 from sqlalchemy import RowMapping, select, update
 
 from ratchet.ledger import periods, schema
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.rows import PeriodState
 from ratchet.operate.periods import restores
 from ratchet.operate.periods.closing import is_delivered
+
+MAX_LISTED = 2_000
+"""The number of periods that an event can name."""
 
 
 def pending(ledger: Ledger, pipeline: str, newest: Mapping[str, Any] | None = None) -> dict[str, Any] | None:
@@ -36,11 +41,17 @@ def _summarize(ledger: Ledger, pipeline: str) -> dict[str, Any] | None:
             return None
     # Reopening revokes the closings before it.
     reopened = max((each["id"] for each in events if each["kind"] == "reopen"), default=0)
+    closed = [each for each in events if each["kind"] == periods.CLOSE and each["id"] > reopened]
+    restated = [each for each in events if each["kind"] != periods.CLOSE]
     return {
         "pipeline": pipeline,
+        "timezone": state.timezone,
+        "closed_from": state.earliest and periods.calendar_of(state).start_of(state.earliest).isoformat(),
         "closed_until": state.closed_until and state.closed_until.astimezone(UTC).isoformat(),
-        "closed": _span([each for each in events if each["kind"] == periods.CLOSE and each["id"] > reopened]),
-        "restated": _span([each for each in events if each["kind"] != periods.CLOSE]),
+        "closed": _span(closed),
+        "closed_periods": _names(state, closed),
+        "restated": _span(restated),
+        "restated_periods": _names(state, restated),
         "incomplete": sorted({txid for each in events for txid in each["incomplete"]}),
         "event_id": events[-1]["id"],
         "event_uid": periods.event_uid(pipeline, events[-1]["id"], events[-1]["at"]),
@@ -54,6 +65,18 @@ def confirm(ledger: Ledger, pipeline: str, event_id: int, uid: str | None = None
     with ledger.begin() as conn:
         if periods.has_event(conn, pipeline, event_id, uid):
             conn.execute(statement.values(announced=event_id))
+
+
+def _names(state: PeriodState, events: Sequence[RowMapping]) -> list[str] | None:
+    """Name the periods of these events, or return None if they are too many or have no known start."""
+    calendar, starts = periods.calendar_of(state), set[datetime]()
+    for start, until in {(each["from_time"] or state.earliest, each["until_time"]) for each in events}:
+        if start is None:
+            return None
+        starts.update(islice(calendar.starts(start, until), MAX_LISTED + 1))
+        if len(starts) > MAX_LISTED:
+            return None
+    return [calendar.name(start) for start in sorted(starts)]
 
 
 def _span(events: Sequence[RowMapping]) -> dict[str, str | None] | None:

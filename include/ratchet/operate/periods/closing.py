@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 from datetime import datetime
 
 from sqlalchemy import Connection, func, select
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger import periods, steps
+from ratchet.ledger import period_times, periods, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.rows import Line, PeriodState
@@ -22,6 +22,7 @@ from ratchet.protocol.offsets import generations, topics
 from ratchet.protocol.plan import check_readable, course_of
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.txids import Txids
 
 
 def advance(
@@ -36,6 +37,7 @@ def advance(
     Nothing closes before the first commit, so that a new pipeline can load its history.
     """
     assert spec.close is not None, "the caller selects the pipelines"
+    calendar = spec.close.calendar(spec.timezone)
     with ledger.begin() as conn:
         state = periods.read(conn, spec.name, lock=True)
         if state is None or state.time_column != spec.close.column:
@@ -43,10 +45,13 @@ def advance(
                 f"{spec.name}: the ledger does not close periods by column {spec.close.column} yet. "
                 f"Run `ratchet migrate {spec.name}`."
             )
-        state = periods.change(conn, spec.name, checked_at=func.clock_timestamp())
+        due_at = calendar.end_of(state.closed_until) + spec.close.lateness if state.closed_until else state.due_at
+        if due_at is None and (line := read_line(conn, spec.name)) and line.head:
+            due_at = func.clock_timestamp()
+        state = periods.change(conn, spec.name, checked_at=func.clock_timestamp(), due_at=due_at, **asdict(calendar))
         if spec.close.reopen:
             return periods.reopen(conn, spec.name)
-    until = state.closing_until or spec.close.due_until(now or state.checked_at)
+    until = state.closing_until or spec.close.due_until(now or state.checked_at, spec.timezone)
     if state.closed_until and until <= state.closed_until:
         return state
     if state.after_txid is None:
@@ -60,7 +65,11 @@ def advance(
         incomplete = incomplete_txids(conn, spec, line, state.closed_until, state.after_txid)
         record_reclosing(conn, state, until)
         periods.record(conn, spec.name, periods.CLOSE, state.closed_until, until, state.after_txid, incomplete)
-        return periods.change(conn, spec.name, closed_until=until, **periods.NOT_CLOSING)
+        if state.closed_until is None:
+            times = period_times.loaded(conn, spec.name, spec.close.column, Txids.between(1, line.head))
+            periods.change(conn, spec.name, earliest=periods.lower_bound(times, min(state.earliest or until, until)))
+        due_at = calendar.end_of(until) + spec.close.lateness
+        return periods.change(conn, spec.name, closed_until=until, due_at=due_at, **periods.NOT_CLOSING)
 
 
 def is_delivered(conn: Connection, pipeline: str, txid: int) -> bool:

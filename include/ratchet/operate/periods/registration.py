@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 from sqlalchemy import Connection, exists, insert, select
 
@@ -17,11 +17,15 @@ from ratchet.spec.pipeline import Pipeline
 
 
 def register_periods(conn: Connection, spec: Pipeline, changes: Sequence[Made], say: Callable[[str], None]) -> None:
-    """Store the spec's time column. A different one reopens all periods, and changed tables restate them."""
+    """Store the spec's time column and calendar. Another column reopens all periods; changed tables restate them."""
     column, state = spec.close.column if spec.close else None, periods.read(conn, spec.name)
+    calendar = asdict(spec.close.calendar(spec.timezone)) if spec.close else {}
+    if state and calendar and calendar != asdict(periods.calendar_of(state)):
+        lock_pipeline(conn, spec.name)
+        periods.change(conn, spec.name, **calendar)
     if state is None:
         if column:
-            conn.execute(insert(schema.periods).values(pipeline=spec.name, time_column=column))
+            conn.execute(insert(schema.periods).values(pipeline=spec.name, time_column=column, **calendar))
     elif state.time_column != column:
         lock_pipeline(conn, spec.name)
         announced, c = periods.reopen(conn, spec.name).announced, schema.period_events.c

@@ -9,7 +9,7 @@ from typing import Any
 from sqlalchemy import ColumnElement, Connection, func, select
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger import periods
+from ratchet.ledger import periods, schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import PeriodState
 from ratchet.ledger.schema import period_events
@@ -26,6 +26,10 @@ def reconcile(ledger: Ledger, pipeline: str, newest: Mapping[str, Any]) -> bool:
         # An earlier restore or a reopening restates periods beyond closed_until.
         ends = newest["closed_until"], newest["restated"] and newest["restated"]["until"]
         _restate(conn, pipeline, max(datetime.fromisoformat(end) for end in ends if end))
+        # The lost commits may have had the earliest records.
+        known = newest.get("closed_from")
+        earliest = known and func.least(schema.periods.c.earliest, datetime.fromisoformat(known))
+        periods.change(conn, pipeline, earliest=earliest)
         return True
 
 
@@ -33,7 +37,7 @@ def restate_all(ledger: Ledger, spec: Pipeline) -> None:
     """Restate every period that can have been closed by now, for when Airflow has lost its events too."""
     assert spec.close is not None, "the caller selects the pipelines"
     with ledger.begin() as conn:
-        _restate(conn, spec.name, spec.close.due_until(conn.execute(select(func.now())).scalar_one()))
+        _restate(conn, spec.name, spec.close.due_until(conn.execute(select(func.now())).scalar_one(), spec.timezone))
 
 
 def record_reclosing(conn: Connection, state: PeriodState, until: datetime) -> None:

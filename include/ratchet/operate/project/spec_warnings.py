@@ -16,7 +16,7 @@ from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.sql import Sql
 from ratchet.spec.statement import Statement, statement_of
 from ratchet.spec.tokens import Token, tokens_of
-from ratchet.spec.types import DATE, TIMESTAMP
+from ratchet.spec.types import Date, Timestamp
 
 FEW_RECORDS = 1_000
 SHORT_INTERVAL = timedelta(seconds=30)
@@ -63,14 +63,41 @@ def _duplicate_warnings(spec: Pipeline) -> Iterator[str]:
                 )
 
 
+def _differs_from_utc(timezone: str) -> bool:
+    now = datetime.now(ZoneInfo(timezone))
+    return any(now.replace(month=month, day=1).utcoffset() for month in (1, 7))
+
+
 def _period_warnings(spec: Pipeline) -> Iterator[str]:
-    now = datetime.now(ZoneInfo(spec.timezone))
-    offsets = [now.replace(month=month, day=1).utcoffset() for month in (1, 7)]
-    if spec.close and any(offset % spec.close.every for offset in offsets if offset):
+    if not spec.close:
+        return
+    calendar = spec.close.calendar(spec.timezone)
+    if spec.close.timezone is None and calendar.timezone != spec.timezone and _differs_from_utc(spec.timezone):
         yield (
-            f"{spec.name}: periods are aligned with midnight UTC, not with midnight in {spec.timezone}. "
-            "To close local days, choose a shorter period that divides the zone's offset from UTC."
+            f"{spec.name}: periods are aligned with midnight UTC, not with midnight in {spec.timezone}. In Periods, "
+            f'set every="day" to close local days, timezone="{spec.timezone}" to keep their length, or '
+            'timezone="UTC" to keep them as they are. Closed periods stay closed.'
         )
+    if calendar.every.isdigit() or not _differs_from_utc(calendar.timezone):
+        return
+    for sink in (sink for sink in spec.sinks if isinstance(sink, Accumulate)):
+        statement = _statement(spec, sink.of or sink.name)
+        expressions = [_expression(statement, key.name.lower()) for key in sink.key_columns]
+        times = [each for each in expressions if spec.close.column.lower() in _names(each)]
+        if times and all(map(_is_utc_date, times)):
+            yield (
+                f"{spec.name}: sink {sink.name!r} is grouped by UTC dates, but periods close in {calendar.timezone}, "
+                f"so its totals can change after their period has closed. Group by from_utc_timestamp("
+                f"{spec.close.column}, '{calendar.timezone}') in place of {spec.close.column} and replay the loaded "
+                'transactions, or set timezone="UTC" in Periods.'
+            )
+
+
+def _is_utc_date(expression: Iterable[Token]) -> bool:
+    """Whether an expression truncates a timestamp to a date in Spark's session time zone."""
+    words = {token.text.strip("'\"").lower() for token in expression}
+    is_date = not words.isdisjoint({"date", "to_date", "trunc", "day", "week", "month", "yyyy-mm-dd", "yyyy-mm"})
+    return is_date and words.isdisjoint({"from_utc_timestamp", "convert_timezone", "interval"})
 
 
 def _grouping_warnings(spec: Pipeline) -> Iterator[str]:
@@ -79,14 +106,14 @@ def _grouping_warnings(spec: Pipeline) -> Iterator[str]:
         return
     columns = {column.name.lower(): column for column in spec.source.columns}
     origins = {"_timestamp": "_timestamp"} | {name: str(column.source) for name, column in columns.items()}
-    times = {"_timestamp", *(name for name, column in columns.items() if column.type in (TIMESTAMP, DATE))}
+    times = {"_timestamp", *(name for name, column in columns.items() if isinstance(column.type, Timestamp | Date))}
     for sink in (sink for sink in spec.sinks if isinstance(sink, Accumulate)):
         statement = _statement(spec, sink.of or sink.name)
         inputs = {
             name
             for key in sink.key_columns
             for name in _inputs(statement, key.name.lower())
-            if name in (origins if key.type in (TIMESTAMP, DATE) else times)
+            if name in (origins if isinstance(key.type, Timestamp | Date) else times)
         }
         if inputs and origins[spec.close.column.lower()] not in {origins[name] for name in inputs}:
             yield (
@@ -124,10 +151,14 @@ def _statement(spec: Pipeline, sink: str) -> Statement | None:
 
 def _inputs(statement: Statement | None, column: str) -> set[str]:
     """Return the names in the expression of an output column. Without one, the column passes through by name."""
+    return _names(expression) if (expression := _expression(statement, column)) else {column}
+
+
+def _expression(statement: Statement | None, column: str) -> list[Token]:
     for *expression, alias in map(tokens_of, statement.items if statement else ()):
         if _names([alias]) == {column} and expression and expression[-1].text != ".":
-            return _names(expression)
-    return {column}
+            return expression
+    return []
 
 
 def _names(tokens: Iterable[Token]) -> set[str]:

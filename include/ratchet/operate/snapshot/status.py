@@ -19,7 +19,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished
 from ratchet.operate.attention import PipelinePosition as Position
 from ratchet.operate.attention import read_positions
-from ratchet.operate.periods.progress import PeriodProgress
+from ratchet.operate.periods.progress import PeriodProgress, period_progress
 from ratchet.operate.snapshot.drift import recent_drift
 from ratchet.operate.snapshot.gaps import GapReport, reports
 from ratchet.operate.snapshot.given_up import GivenUp, is_dismissed, is_requested_again
@@ -194,7 +194,7 @@ class Status:
     drift: tuple[Drift, ...] = ()
     """The topics with undeclared or vanished fields in the newest transactions."""
     periods: PeriodProgress | None = None
-    """Set by `ratchet status` if the spec closes periods."""
+    """Set if the pipeline closes periods."""
     undelivered_totals: tuple[str, ...] = ()
     """The destinations that lack totals which a migration has recomputed. Set by `ratchet status`."""
     dead_letters: Unreleased | None = None
@@ -253,6 +253,7 @@ def statuses(
     made, drift, dead_letters = _migrated(conn, names), recent_drift(conn, names), unreleased(conn, names)
     gaps = sink_gaps.recorded(conn, {name: each.line for name, each in lines.items()})
     erasing = record_erasures.with_pending(conn, names)
+    periods = period_progress(conn, names)
     found: dict[str, Status] = {}
     for name in names:
         line = lines[name].line if name in lines else None
@@ -261,7 +262,7 @@ def statuses(
         if line is None:
             nothing = Rate(over.total_seconds(), 0, 0, 0)
             stands = Status(name, now, None, 0, 0, 0, None, nothing, None, None, None, None, 0, (), destinations=places)
-            found[name] = replace(stands, has_tables=name in made)
+            found[name] = replace(stands, has_tables=name in made, periods=periods.get(name))
             continue
         rows = tuple(_standing(line, *row) for row in unfinished.get(name, ()))
         since = line.maintained_at or line.created_at
@@ -292,6 +293,7 @@ def statuses(
             calls,
             _given_up(rows, [row for row in given_up if row.pipeline == name]),
             drift=drift.get(name, ()),
+            periods=periods.get(name),
             dead_letters=dead_letters.get(name),
             gaps=reports(gaps.get(name, ()), reached.get(name, ())),
             pending_erasures=tuple(erasures.pending(conn, name, None)) if name in erasing else (),
