@@ -48,6 +48,7 @@ def periods_dag() -> DAG:
     """Return the DAG, without reading a spec or contacting a server."""
     with DAG(
         PERIODS_DAG,
+        dag_display_name="ratchet periods",
         description="Closes and announces the periods of all ratchet pipelines",
         schedule="* * * * *",
         start_date=START,

@@ -70,6 +70,7 @@ def maintenance_dag(
         pipelines = len([*pipelines, *specs])
     with DAG(
         dag_id,
+        dag_display_name=dag_id.replace("ratchet_maintenance", "ratchet maintenance"),
         description="Recovers unfinished work and cleans up for all ratchet pipelines",
         schedule="* * * * *",
         start_date=START,

@@ -28,6 +28,7 @@ def optimize_dag() -> DAG:
     """Return the DAG, without reading a spec or contacting a server."""
     with DAG(
         OPTIMIZE_DAG,
+        dag_display_name="ratchet optimize",
         description="Compacts and cleans up the lake tables of all ratchet pipelines",
         schedule="17 * * * *",
         start_date=START,

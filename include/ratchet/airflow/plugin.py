@@ -1,4 +1,4 @@
-"""Mounts the Transactions page in Airflow's API server, and links it from Airflow's UI.
+"""Mounts the Pipelines page in Airflow's API server, and links it from Airflow's UI.
 
 Every Airflow process loads plugins, so the web application is imported only on its first request. Processes that fork
 tasks or DAG parsers preload libraries for them.
@@ -31,9 +31,9 @@ class Transactions(AirflowPlugin):
     # The page appears in the navigation bar, and as a tab of each DAG and each run.
     external_views = [
         {"name": "Pipelines", "href": "/ratchet/", "url_route": "transactions", "destination": "nav"},
-        {"name": "Transactions", "href": "/ratchet/#/{DAG_ID}", "url_route": "of_dag", "destination": "dag"},
+        {"name": "Pipeline", "href": "/ratchet/#/{DAG_ID}", "url_route": "of_dag", "destination": "dag"},
         {
-            "name": "Transaction",
+            "name": "Pipeline",
             "href": "/ratchet/#/{DAG_ID}/runs/{RUN_ID}",
             "url_route": "of_run",
             "destination": "dag_run",
