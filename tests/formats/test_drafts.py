@@ -20,6 +20,7 @@ from ratchet.commands import init as command
 from ratchet.errors import SettingsError
 from ratchet.formats.envelope import Envelope
 from ratchet.operate.project.layout import Layout
+from ratchet.operate.project.topic_sample import Sample
 from ratchet.source.port import SCHEMA
 from ratchet.testing import Record, Sandbox
 
@@ -44,7 +45,7 @@ def init(tmp_path, monkeypatch):
         pairs = enumerate(zip(keys or [None] * len(values), values, strict=True))
         records = [common | {"_offset": n, "_key": encoded(key), "_value": encoded(value)} for n, (key, value) in pairs]
         sample, layout = pa.RecordBatch.from_pylist(records, SCHEMA), Layout.in_folder(tmp_path / uuid4().hex)
-        monkeypatch.setattr(command, "_sample", lambda _: ("", sample))
+        monkeypatch.setattr(command, "_sample", lambda topic: Sample(topic, "", sample))
         monkeypatch.setattr(command, "_describe_migration", lambda _: [])
         monkeypatch.setattr(command, "endpoint", lambda *_: registry)
         monkeypatch.setattr(Layout, "current", lambda: layout)

@@ -15,6 +15,8 @@ from ratchet import cli
 from ratchet.commands import context as command
 from ratchet.errors import SettingsError, SpecError
 from ratchet.operate.project.sampling import suggest
+from ratchet.operate.project.topic_sample import Choices, Sample
+from ratchet.testing.records import batch_of
 from tests.formats.connect_records import change, change_schema, decimal, plain, struct
 
 VALUES = [
@@ -62,9 +64,12 @@ def topic(make_topic, kafka_properties):
 
 
 def test_columns_are_suggested_by_the_first_records():
-    assert suggest([], VALUES, None, None).columns == COLUMNS
-    assert suggest([], [b'{"a": "x", "b": 1}', b'{"a": 1, "b": null}'], None, None).columns == "a string, b bigint"
-    assert suggest([], [b"[1]", b"x", b"{}"], None, None).columns is None
+    def columns(*values):
+        return suggest(Sample("t", "", batch_of(values)), Choices()).columns
+
+    assert columns(*VALUES) == COLUMNS
+    assert columns(b'{"a": "x", "b": 1}', b'{"a": 1, "b": null}') == "a string, b bigint"
+    assert columns(b"[1]", b"x", b"{}") is None
 
 
 @pytest.mark.parametrize(

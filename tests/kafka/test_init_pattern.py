@@ -83,19 +83,17 @@ def test_field_names_stay_text(init, make_topic, kafka_properties):
 
 
 @pytest.mark.slow
-def test_routes_from_a_registry_are_compared_with_it(init, make_topic, client, kafka_properties, monkeypatch):
+def test_routes_from_a_registry_are_compared_with_it(init, make_topic, kafka_properties, monkeypatch):
     command, _ = init
     prefix, orders, users = uuid4().hex, record(id="long", city="string"), record(login="string")
     empty, _, filled = (make_topic(1, f"{prefix}.{name}") for name in ("orders", "unregistered", "users"))
-    settings = {"num_partitions": 1, "replication_factor": 1, "configs": {"cleanup.policy": "compact"}}
-    client.admin.create_topics({f"{prefix}.zones": settings}, wait_for_metadata=True)
     send(kafka_properties, filled, value := framed(2, users, {"login": "Zoë"}))
     latest = [answer(orders, id=1, version=1), answer(users, id=2, version=1)]
     with answering(latest[0], UNKNOWN, latest[1]) as server:
         monkeypatch.setenv("RATCHET_CONNECTIONS", json.dumps({"schemas": {"url": server.endpoint.url}}))
         result = command("shop", "--pattern", rf"{prefix}\..*", "--registry", "schemas")
         assert result.exit_code == 3, result.output
-        assert "unregistered is left out" in result.stderr and "cleanup.policy=compact" in result.stderr
+        assert "unregistered is left out" in result.stderr
         loaded = run(load_pipeline("shop"), [Record(value, topic=filled)], endpoints={"schemas": server.endpoint})
         assert loaded.sinks == {"shop.orders": [], "shop.users": [{"login": "Zoë"}]}
 

@@ -68,5 +68,5 @@ def test_init_reports_a_batch_of_200_mb_instead_of_sampling_it(rig, monkeypatch)
     topic = rig.topic(1)
     append(rig.kafka, topic, Batch(0, [Record(0, bytes(200_000_000))], ZSTD).bytes())
     monkeypatch.setattr("ratchet.commands.init.kafka_properties", lambda: rig.kafka)
-    summary, sample = _sample(topic)
-    assert f"{topic}-0 offset 0" in summary and "batch_bytes" in summary and not sample.num_rows
+    sample = _sample(topic)
+    assert f"{topic}-0 offset 0" in sample.summary and "batch_bytes" in sample.summary and not sample.records.num_rows

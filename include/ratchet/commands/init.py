@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Container, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -13,16 +13,15 @@ import typer
 from ratchet.commands.context import FAULTS, REGISTRY, endpoint, kafka_properties, ledger_url
 from ratchet.commands.output import print_lines
 from ratchet.errors import RatchetError, SettingsError, SpecError
-from ratchet.ledger.work import counted
-from ratchet.spec.quoting import printable, shell_word
+from ratchet.spec.quoting import printable, python_literal, shell_word
 
 if TYPE_CHECKING:
-    import pyarrow as pa
-
     from ratchet.operate.project.layout import Layout
     from ratchet.operate.project.scaffold import Draft
+    from ratchet.operate.project.topic_sample import Choices, Sample
     from ratchet.spec.pipeline import Pipeline
-    from ratchet.values.endpoint import Endpoint
+
+_INCOMPLETE = "Some records of topic {} could not be read, so its table will differ from the source until they can."
 
 
 def init(
@@ -31,14 +30,18 @@ def init(
     columns: Annotated[
         str | None,
         typer.Option(
-            help="The columns, such as 'id bigint, at timestamp'.", show_default="inferred from the first records"
+            help="The columns, such as 'id bigint, at timestamp'.", show_default="inferred from sample records"
         ),
     ] = None,
     sink: Annotated[
-        str | None, typer.Option(help="The sink type: append, upsert or accumulate.", show_default="append")
+        str | None,
+        typer.Option(
+            help="The sink type: append, upsert, accumulate or first.",
+            show_default="upsert for a table's changes, else append",
+        ),
     ] = None,
     key: Annotated[
-        str | None, typer.Option(help="The key of an upsert or accumulate sink, such as 'id bigint'.")
+        str | None, typer.Option(help="The key of an upsert, accumulate or first sink, such as 'id bigint'.")
     ] = None,
     order: Annotated[
         str | None, typer.Option(help="The column that determines a key's latest row in an upsert sink.")
@@ -70,18 +73,20 @@ def init(
     Prompts for missing values and never overwrites a file. The spec goes into the current project's spec package. A
     project without one gets `dags/ratchet_pipelines`, and the DAG file `dags/ratchet_dags.py`.
 
-    Decodes the topic's first records with the new spec, and reports the fields it omits and the records it rejects.
+    Decodes the topic's oldest and newest records with the new spec, and reports omitted fields and rejected records.
 
-    With --pattern and an existing pipeline, prints the routes that it lacks. Exits with status 3 if a matching topic
-    is left out.
+    With --pattern, compacted and uncompacted topics get separate pipelines, and the routes that an existing pipeline
+    lacks are printed. Exits with status 3 if a matching topic is left out, or a mirrored table would lack a sampled
+    record.
     """
     from ratchet.formats.connect.records import json_record
-    from ratchet.formats.port import NoRow, Use
+    from ratchet.formats.port import NoRow
     from ratchet.operate.project.layout import Layout
     from ratchet.operate.project.registered import suggest_from_registry
-    from ratchet.operate.project.review import checked_key, omissions, trial
+    from ratchet.operate.project.review import check_compaction, checked_key, omissions, trial
     from ratchet.operate.project.sampling import suggest
     from ratchet.operate.project.scaffold import SINKS, Draft, write
+    from ratchet.operate.project.topic_sample import Choices
 
     layout = Layout.current()
 
@@ -91,26 +96,34 @@ def init(
         return given or (suggestion or "" if yes else typer.prompt(question, default=suggestion, err=True))
 
     name = ask("Name of the pipeline", "NAME", name, None)
+    endpoints = {} if registry is None else {registry: endpoint(registry, "a new spec", REGISTRY)}
+    choices = Choices(columns, sink, key, order, registry, subject, message, endpoints)
     if pattern is not None:
-        if any((topic, columns, sink, key, order, total, transform, subject, message)):
+        if any((topic, columns, key, order, total, transform, subject, message)) or sink not in (
+            None,
+            "append",
+            "upsert",
+        ):
             raise SettingsError(
-                "--pattern infers each route, and accepts only --registry and --yes. Edit the generated spec instead."
+                "--pattern infers each route, and accepts only --registry, --yes, and --sink append or upsert. Edit "
+                "the generated spec instead."
             )
-        _init_routes(layout, name, pattern, registry)
+        _init_routes(layout, name, pattern, choices)
         return
     topic = ask("Topic", "--topic", topic, name)
     if registry is None and (subject or message):
         raise SettingsError(
             "--subject and --message require a schema registry. Specify its connection with --registry."
         )
-    summary, sample = _sample(topic)
-    keys, values = (sample.column(part).drop_null().to_pylist() for part in ("_key", "_value"))
-    endpoints = {} if registry is None else {registry: endpoint(registry, "a new spec", REGISTRY)}
-    if registry is None:
-        inferred = suggest(keys, values, columns, sink)
-    else:
-        use = Use("value", endpoints, topic)
-        inferred = suggest_from_registry(registry, use, subject or f"{topic}-value", message, columns, sample)
+    sample, infer = _sample(topic), suggest_from_registry if registry else suggest
+    summary, values = sample.summary, list(sample.numbered("value").values())
+    inferred = infer(sample, choices)
+    if inferred.doubt and not sink:
+        if yes and not columns:
+            raise SettingsError(inferred.doubt)
+        print_lines([inferred.doubt], err=True)
+        sink = ask(f"Sink ({', '.join(SINKS)})", "--sink", sink, SINKS[0])
+        inferred = infer(sample, replace(choices, sink=sink))
     print_lines(map(printable, inferred.notes), err=True)
     if inferred.columns is None:
         reason = "none of the sampled values is a JSON object with fields" if values else summary
@@ -118,14 +131,19 @@ def init(
             reason += f" (in the first record, {first})"
         typer.echo(f"could not infer columns: {reason.removesuffix('.')}. Specify them with --columns.", err=True)
     columns = ask("Columns", "--columns", columns, inferred.columns)
-    is_cdc = inferred.format == "Debezium"
+    is_cdc = inferred.is_table
     sink = "upsert" if is_cdc else ask(f"Sink ({', '.join(SINKS)})", "--sink", sink, SINKS[0])
     if sink not in SINKS:
         raise SettingsError(f"--sink {sink} is not a sink type. Use one of {', '.join(SINKS)}.")
-    if is_cdc and not keys and not order:
+    if sink == "first" and order:
+        raise SettingsError("--sink first keeps the row that arrives first. Omit --order, or use --sink upsert.")
+    check_compaction(sample, inferred)
+    if is_cdc and not inferred.key and not order:
+        if inferred.topic_arguments:
+            raise SettingsError(str(inferred.keys.problem))
         raise SettingsError(
-            "The sampled change events have no Kafka key, so Kafka does not keep a row's changes in order. Pass --key "
-            "and --order with a column that grows with each change, or set the connector's message.key.columns."
+            "Pass --key and --order with a column that grows with each change, or correct the Kafka key. "
+            f"{inferred.keys.problem}"
         )
     if sink != "append":
         key = ask("Key, such as 'id bigint'", "--key", key, inferred.key)
@@ -134,25 +152,13 @@ def init(
     if sink == "upsert" and not is_cdc:
         order = ask("Column that determines a key's latest row", "--order", order, None)
     draft = Draft(
-        name,
-        topic,
-        columns,
-        sink,
-        key,
-        total,
-        order,
-        transform,
-        inferred.format,
-        inferred.arguments,
-        inferred.notes,
-        layout.transforms.name,
-        has_kafka_key=key == inferred.key,
+        name, topic, columns, sink, key, total, order, transform, inferred, inferred.notes, layout.transforms.name
     )
     spec = draft.check()
-    omitted = tuple(omissions(spec, inferred, sample))
+    omitted = tuple(omissions(spec, inferred, sample.records))
     print_lines(map(printable, omitted), err=True)
     draft = replace(draft, notes=draft.notes + omitted)
-    result = trial(spec, sample, endpoints)
+    result, rejects = trial(spec, sample.records, endpoints)
     files = layout.missing_files(with_transforms=transform) | {layout.specs / f"{name}.py": draft.spec()}
     if transform:
         files[layout.transforms / f"{name}.py"] = draft.transform()
@@ -160,18 +166,20 @@ def init(
     for path in files:
         typer.echo(f"wrote {path}")
     print_lines([summary, *map(printable, result), *_describe_migration(spec), _next_steps(name)])
+    if is_cdc and (rejects or (sample.failed and values)):
+        typer.echo(_INCOMPLETE.format(topic), err=True)
+        raise typer.Exit(FAULTS)
 
 
-def _next_steps(name: str) -> str:
-    return "next: " + "; ".join(
-        f"{_program_name()} {step}" for step in ("validate", f"migrate {name}", f"preview {name}")
-    )
+def _next_steps(*names: str) -> str:
+    steps = ("validate", f"migrate {' '.join(names)}", *(f"preview {name}" for name in names))
+    return "next: " + "; ".join(f"{_program_name()} {step}" for step in steps)
 
 
-def _init_routes(layout: Layout, name: str, pattern: str, registry: str | None) -> None:
+def _init_routes(layout: Layout, name: str, pattern: str, choices: Choices) -> None:
     from ratchet.formats.raw import Bytes
-    from ratchet.operate.project.routes import import_line, route_lines, spec_module, table_for
-    from ratchet.operate.project.scaffold import write
+    from ratchet.operate.project.mirrors import base_name, pipelines_of
+    from ratchet.operate.project.routes import partition_notes, table_for
     from ratchet.source.kafka import Kafka
     from ratchet.spec.loading import read_specs
     from ratchet.spec.source import Topic
@@ -180,96 +188,96 @@ def _init_routes(layout: Layout, name: str, pattern: str, registry: str | None) 
     with Kafka(kafka_properties()) as brokers:
         topics = brokers.topics(subscription).names
     specs = read_specs()[0] if layout.specs.is_dir() else {}
-    existing = specs.get(name)
-    if existing and not existing.routes:
+    if name in specs and not specs[name].routes:
         raise SettingsError(f"Pipeline {name} already exists and has no routes. Choose another name.")
+    existing = pipelines_of(specs[name], specs.values()) if name in specs else []
     taken = {sink.name for spec in specs.values() for sink in spec.sinks}
-    endpoints = {} if registry is None else {registry: endpoint(registry, "a new spec", REGISTRY)}
     drafts: list[Draft] = []
-    skipped: list[str] = []
+    problems: list[str] = []
     for topic in topics:
-        if existing and existing.source.wants(topic):
+        if any(spec.source.wants(topic) for spec in existing):
             continue
-        table = table_for(name, topic, topics, taken)
+        table = table_for(base_name(name) if len(existing) > 1 else name, topic, topics, taken)
         taken.add(table)
         try:
-            drafts.append(_draft_route(name, topic, table, registry, endpoints))
+            draft, rejects = _draft_route(name, topic, table, choices)
         except (SettingsError, SpecError) as error:
-            skipped.append(f"Topic {topic} is left out. {error}")
-    print_lines(map(printable, skipped), err=True)
-    if existing and drafts:
-        typer.echo(f"Add these routes to the spec, and run `{_program_name()} migrate {name}`:", err=True)
-        typer.echo("\n".join([import_line(drafts), *route_lines(drafts)]))
-    elif drafts:
-        files = layout.missing_files(with_transforms=False) | {
-            layout.specs / f"{name}.py": spec_module(drafts, skipped)
-        }
-        write(files)
-        typer.echo("\n".join([*(f"wrote {path}" for path in files), _next_steps(name)]))
+            problems.append(f"Topic {topic} is left out. {error}")
+            continue
+        drafts.append(draft)
+        if rejects and draft.inferred.is_table:
+            problems.append(_INCOMPLETE.format(topic))
+    notes = [*partition_notes(drafts), *problems]
+    print_lines(map(printable, notes), err=True)
+    if drafts:
+        _write_routes(layout, name, pattern, drafts, notes, existing, specs)
     else:
-        typer.echo("nothing was written" if skipped else "every matching topic already has a route", err=True)
-    if skipped:
+        typer.echo("nothing was written" if problems else "every matching topic already has a route", err=True)
+    if existing and existing[0].topic_pattern is None:
+        typer.echo(
+            f"To have `status` name new topics, set topic_pattern={python_literal(pattern)} in {name}.", err=True
+        )
+    if problems:
         raise typer.Exit(FAULTS)
 
 
-def _draft_route(name: str, topic: str, table: str, registry: str | None, endpoints: Mapping[str, Endpoint]) -> Draft:
-    """Infer a topic's route, and report how it decodes the sample."""
-    from ratchet.formats.port import Use
-    from ratchet.operate.project.registered import suggest_from_registry
+def _write_routes(
+    layout: Layout,
+    name: str,
+    pattern: str,
+    drafts: Sequence[Draft],
+    notes: Sequence[str],
+    existing: Sequence[Pipeline],
+    taken: Container[str],
+) -> None:
+    """Print the routes that belong to an existing pipeline, and write a spec for the others."""
+    from ratchet.operate.project.mirrors import second_name
+    from ratchet.operate.project.routes import import_line, route_lines, spec_module
+    from ratchet.operate.project.scaffold import write
+
+    modules: dict[str, str] = {}
+    for compacted in (False, True):
+        group = [draft for draft in drafts if ("compacted" in draft.inferred.topic_arguments) == compacted]
+        owner = next((spec.name for spec in existing if spec.source.compacted == compacted), None)
+        if group and owner:
+            typer.echo(f"Add these routes to pipeline {owner}, and run `{_program_name()} migrate {owner}`:", err=True)
+            typer.echo("\n".join([import_line(group), *route_lines(group)]))
+        elif group:
+            owner = second_name(name, compacted=compacted) if existing or modules else name
+            if owner != name:
+                typer.echo(f"A pipeline cannot mix compacted and other topics, so {owner} reads the rest.", err=True)
+            if owner in taken or owner in modules:
+                raise SettingsError(f"Pipeline {owner} already exists, so nothing was written. Choose another name.")
+            modules[owner] = spec_module(owner, pattern, group, () if modules else notes)
+    if modules:
+        files = layout.missing_files(with_transforms=False)
+        files |= {layout.specs / f"{owner}.py": text for owner, text in modules.items()}
+        write(files)
+        # With an existing pipeline, standard output has only the code to paste.
+        typer.echo("\n".join([*(f"wrote {path}" for path in files), _next_steps(*modules)]), err=bool(existing))
+
+
+def _draft_route(name: str, topic: str, table: str, choices: Choices) -> tuple[Draft, bool]:
+    """Infer a topic's route, and report how it decodes the sample. Also return whether it rejects a record."""
     from ratchet.operate.project.review import omissions, trial
     from ratchet.operate.project.routes import draft_route
-    from ratchet.operate.project.sampling import suggest
 
-    # An unreadable topic, such as a compacted one, would stop every route.
-    summary, sample = _sample(topic, required=True)
-    keys, values = (sample.column(part).drop_null().to_pylist() for part in ("_key", "_value"))
-    if registry is not None:
-        inferred = suggest_from_registry(registry, Use("value", endpoints, topic), f"{topic}-value", None, None, sample)
-    elif values:
-        inferred = suggest(keys, values, None, None)
-    else:
-        raise SettingsError(f"No values were sampled ({summary}). Write its route by hand, or run this again later.")
-    draft = draft_route(name, topic, table, inferred)
+    sample = _sample(topic)
+    draft = draft_route(name, table, sample, choices)
     spec = draft.check()
-    notes = (*draft.notes, *omissions(spec, inferred, sample))
-    report = [*trial(spec, sample, endpoints), *notes]
-    print_lines([f"{topic} → {draft.sink} {table}", *(f"  {printable(line)}" for line in report)], err=True)
-    return replace(draft, notes=notes)
+    notes = (*draft.notes, *omissions(spec, draft.inferred, sample.records))
+    result, rejects = trial(spec, sample.records, choices.endpoints)
+    print_lines([f"{topic} → {draft.sink} {table}", *(f"  {printable(line)}" for line in (*result, *notes))], err=True)
+    return replace(draft, notes=notes), rejects
 
 
-def _sample(topic: str, *, required: bool = False) -> tuple[str, pa.RecordBatch]:
-    """Return a line about the topic, and its first records if it can be read.
+def _sample(topic: str) -> Sample:
+    from ratchet.operate.project.topic_sample import Sample, read_sample
 
-    Raises SettingsError if the topic is `required` and its offsets cannot be read.
-    """
-    import pyarrow as pa
-
-    from ratchet.ledger.work import OffsetRange
-    from ratchet.operate.project.scaffold import SAMPLE_SIZE
-    from ratchet.source.fetch.reader import ColumnarSource
-    from ratchet.source.kafka import Kafka
-    from ratchet.source.port import SCHEMA
-
-    batches = [pa.RecordBatch.from_pylist([], SCHEMA)]
     try:
-        kafka = kafka_properties()
-        with Kafka(kafka) as brokers:
-            offsets = brokers.offsets(topic)
+        return read_sample(kafka_properties(), topic)
     except RatchetError as error:
-        if required:
-            raise SettingsError(str(error)) from error
-        return f"could not read topic {topic}: {error}", batches[0]
-    summary = f"topic {topic} has {counted(len(offsets.stable), 'partition')}"
-    ranges = [
-        OffsetRange(topic, p, at, min(at + SAMPLE_SIZE, offsets.stable[p]))
-        for p, at in sorted(offsets.beginning.items())
-    ]
-    try:
-        with ColumnarSource(kafka).read(ranges) as reading:
-            batches.extend(reading)
-    except RatchetError as error:
-        summary += f", but its records could not be sampled: {error}"
-    return summary, pa.concat_batches(batches)
+        return Sample(topic, f"could not read topic {topic}: {error}", failed=True)
 
 
 def _describe_migration(spec: Pipeline) -> list[str]:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import suppress
 from threading import Thread
-from typing import TYPE_CHECKING
+from time import monotonic
+from typing import TYPE_CHECKING, TypeVar
 
 from ratchet.commands.context import kafka_properties
 from ratchet.errors import RatchetError
@@ -13,6 +16,7 @@ if TYPE_CHECKING:
     from ratchet.source.offsets import TopicOffsets
     from ratchet.spec.pipeline import Pipeline
 
+T = TypeVar("T")
 _PATIENCE_SECONDS = 3
 
 
@@ -30,8 +34,35 @@ def retained_offsets(spec: Pipeline, line: Line) -> TopicOffsets | None:
 
 def prompt_offsets(spec: Pipeline, line: Line) -> TopicOffsets | None:
     """Like `retained_offsets`, but gives up early, so that an outage does not delay a routine report."""
-    answers: list[TopicOffsets | None] = []
-    request = Thread(target=lambda: answers.append(retained_offsets(spec, line)), daemon=True)
-    request.start()
-    request.join(_PATIENCE_SECONDS)
-    return answers[0] if answers else None
+    return _start(lambda: retained_offsets(spec, line))()
+
+
+def request_topic_names() -> Callable[[], list[str] | None]:
+    """Start listing Kafka's topics. The wait for the result overlaps with that of `prompt_offsets`."""
+    from ratchet.source.topics import Topics
+
+    try:
+        properties = kafka_properties()
+    except RatchetError:
+        return lambda: None
+
+    def fetch() -> list[str] | None:
+        with suppress(RatchetError), Topics(properties) as brokers:
+            return brokers.names()
+        return None
+
+    return _start(fetch)
+
+
+def _start(request: Callable[[], T]) -> Callable[[], T | None]:
+    """Run a request in the background. Return a function that gives its result, or None after the deadline."""
+    answers: list[T] = []
+    deadline = monotonic() + _PATIENCE_SECONDS
+    thread = Thread(target=lambda: answers.append(request()), daemon=True)
+    thread.start()
+
+    def result() -> T | None:
+        thread.join(max(deadline - monotonic(), 0))
+        return answers[0] if answers else None
+
+    return result

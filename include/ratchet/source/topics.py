@@ -42,6 +42,10 @@ class Topics(Client):
     Every method raises SettingsError, NotGranted and BrokerUnreachable as `Kafka` does.
     """
 
+    def names(self) -> list[str]:
+        """List the topics that the user may describe."""
+        return self._with_retries(lambda: self._open().list_topics(), "DESCRIBE on the topics of the pipelines")
+
     def ends(self, topics: Collection[str]) -> dict[str, Ends]:
         """Describe each topic, omitting those that are missing or have a partition without a leader."""
 

@@ -8,23 +8,43 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
+from typing import Any
 
 import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]: it has none
 
-from ratchet.formats.port import Decoded
+from ratchet.formats.avro import Avro
+from ratchet.formats.connect import KafkaConnect
+from ratchet.formats.debezium import Debezium
+from ratchet.formats.json import Json
+from ratchet.formats.port import Decoded, Use
+from ratchet.formats.protobuf import Protobuf
+from ratchet.formats.unwrapping import decoder_of
 from ratchet.formats.value_types import decimal_type
 from ratchet.spec import types
 from ratchet.spec.columns import Column
+from ratchet.spec.source import DeletionColumns
 
 Decode = Callable[[Sequence[Column]], Decoded]
 """Decodes the sample into the given columns."""
 
 _COLUMN = re.compile(r"(?:\w+ \d+, )*column (\w+)")
 _SPARE_SCALE = 18
+_FORMATS = {kind.__name__: kind for kind in (Avro, Debezium, Json, KafkaConnect, Protobuf)}
+
+
+def decoding(kind: str, arguments: Mapping[str, Any], use: Use, values: Any, headers: Any = None) -> Decode:
+    """Return a function that decodes an Arrow array of values with the named format."""
+
+    def decode(columns: Sequence[Column]) -> Decoded:
+        deletions = DeletionColumns(unused=frozenset(column.name for column in columns))
+        declared = _FORMATS[kind](", ".join(map(str, columns)), **arguments)
+        return decoder_of(declared, replace(use, deletions=deletions)).decode(values, headers)
+
+    return decode
 
 
 def correct(columns: Sequence[Column], decode: Decode) -> tuple[list[Column], list[str]]:

@@ -26,10 +26,12 @@ def field_types(records: Sequence[Record], *, flatten: bool = False) -> dict[Pat
     return {path: column_type(schemas[path]) if path in schemas else value_type(values[path]) for path in values}
 
 
-def columns_of(fields: dict[Path, types.Type], beside: Sequence[Column] = ()) -> list[Column]:
-    """Name the fields. A field that a column in `beside` reads gets that column's name."""
+def columns_of(
+    fields: dict[Path, types.Type], beside: Sequence[Column] = (), taken: Sequence[str] = ()
+) -> list[Column]:
+    """Name the fields. A field that a column in `beside` reads gets that column's name, and no other a `taken` one."""
     names = {column.source.names: column.name for column in beside if isinstance(column.source, FieldPath)}
-    names |= column_names([path for path in fields if path not in names], [column.name for column in beside])
+    names |= column_names([path for path in fields if path not in names], taken)
     return [
         Column(names[path], kind, origin=None if path == (names[path],) else FieldPath(path))
         for path, kind in fields.items()

@@ -13,38 +13,64 @@ from dataclasses import replace
 import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]: it has none
 
 from ratchet.errors import RatchetError, SettingsError, SpecError
-from ratchet.formats.port import NoRow, Use
+from ratchet.formats.port import NoRow
 from ratchet.formats.registry.client import Registry, Version
 from ratchet.formats.registry.framing import Framed, Framing
+from ratchet.operate.project.avro_records import avro_records
 from ratchet.operate.project.columns import format_of, infer_schema, messages_of
-from ratchet.operate.project.correction import correct
+from ratchet.operate.project.correction import correct, decoding
 from ratchet.operate.project.omissions import outline
-from ratchet.operate.project.sampling import Suggestion, decoding, json_objects
+from ratchet.operate.project.sampling import json_objects, suggest_value
+from ratchet.operate.project.shapes import AS_LOG, MARKER, Shape, classify
+from ratchet.operate.project.suggestion import Suggestion
+from ratchet.operate.project.table_keys import with_key
+from ratchet.operate.project.topic_sample import Choices, Sample
 from ratchet.spec.types import Struct
 
+_UNSUPPORTED = (
+    "The values are change events, which can be mirrored only from JSON or Avro. Change the connector's "
+    "value.converter, or omit --registry if it uses JSON Schema. " + AS_LOG
+)
 
-def suggest_from_registry(
-    connection: str, use: Use, subject: str, message: str | None, columns: str | None, sample: pa.RecordBatch
-) -> Suggestion:
-    """Infer the format from a subject's latest schema, and the columns too unless they are given."""
-    registry = Registry.of(connection, use)
-    newest = registry.version(subject)
+
+def suggest_from_registry(sample: Sample, choices: Choices) -> Suggestion:
+    """Infer the source from a subject's latest schema, and the columns too unless they are given."""
+    use = choices.use("value", sample)
+    registry = Registry.of(str(choices.registry), use)
+    newest = registry.version(choices.subject or f"{sample.topic}-value")
     messages = messages_of(newest)
-    if message is not None and message not in messages:
-        raise SettingsError(f"--message {message}: {newest} has {', '.join(messages) or 'no message types'}")
-    chosen = message or (messages[0] if len(messages) > 1 else None)
-    arguments = {"registry": connection, **({"message": chosen} if chosen else {})}
-    kind = format_of(newest)
-    sample = sample.filter(sample.column("_value").is_valid())
-    values, headers = sample.column("_value"), sample.column("_headers")
+    if choices.message is not None and choices.message not in messages:
+        raise SettingsError(f"--message {choices.message}: {newest} has {', '.join(messages) or 'no message types'}")
+    is_avro = newest.schema.kind == "AVRO"
+    records = avro_records(sample, choices, "value", newest) if is_avro else {}
+    shape = classify(sample, choices, [(n, each) for n, each in records.items() if each.schema.type == "struct"])
+    if shape.is_connect:
+        options = {"registry": choices.registry}
+        inferred = suggest_value(shape, "KafkaConnect", options, choices.columns, use, *sample.arrays("value"))
+    else:
+        chosen = choices.message or (messages[0] if len(messages) > 1 else None)
+        inferred = _suggest_plain(registry, newest, chosen, sample, choices)
+        fields = replace(choices, columns=inferred.columns).fields
+        if not is_avro and (MARKER in fields or {"op", "source", "after"} <= fields):
+            shape = Shape(shape.keys, doubt=_UNSUPPORTED)
+    return with_key(inferred, shape, sample, choices)
+
+
+def _suggest_plain(
+    registry: Registry, newest: Version, chosen: str | None, sample: Sample, choices: Choices
+) -> Suggestion:
+    """Suggest the schema's own format, without Kafka Connect's conventions. `chosen` is the message type."""
+    arguments = {"registry": choices.registry, **({"message": chosen} if chosen else {})}
+    kind, columns, use = format_of(newest), choices.columns, choices.use("value", sample)
+    values, headers = sample.arrays("value")
     rows = list(_payloads(registry, newest, chosen, values, headers))
     if columns:
         return Suggestion(columns, kind, arguments, sampled_rows=rows)
-    offer = infer_schema(newest, message)
+    offer = infer_schema(newest, chosen)
     inferred, remarks = offer.columns, [*map(str, offer.remarks)]
     if not inferred:
         raise SpecError(f"cannot infer columns from {newest}: {'; '.join(remarks) or 'it has no fields'}")
-    if sample.num_rows:
+    if len(values):
         # The trial of the finished draft reports such an error.
         with suppress(RatchetError):
             inferred, corrections = correct(inferred, decoding(kind, arguments, use, values, headers))

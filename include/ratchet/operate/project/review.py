@@ -16,7 +16,8 @@ from ratchet.errors import RatchetError, SettingsError
 from ratchet.formats.envelope import Envelope, needs_whole_key
 from ratchet.ledger.work import counted
 from ratchet.operate.project.omissions import omitted_fields
-from ratchet.operate.project.sampling import Suggestion
+from ratchet.operate.project.suggestion import Suggestion
+from ratchet.operate.project.topic_sample import Sample
 from ratchet.spec.columns import RecordPart, parse_columns
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import shell_word
@@ -25,10 +26,30 @@ from ratchet.values.endpoint import Endpoint
 _MAX_REASONS = 10
 
 
+def check_compaction(sample: Sample, inferred: Suggestion) -> None:
+    """Raise SettingsError if the topic is compacted, and the draft would not mirror it by its Kafka key."""
+    if sample.compacted and not inferred.is_table:
+        raise SettingsError(
+            f"Topic {sample.topic} is compacted, so it needs an Upsert on its Kafka key, and sample records with one "
+            "row each to infer that from. Omit --sink and --order, or write the spec by hand."
+        )
+
+
 def checked_key(key: str, inferred: Suggestion) -> str:
     """Match the user's key columns with the Kafka key's fields. Raises SettingsError if rows would be merged."""
     origins = {column.name: column.origin for column in parse_columns(inferred.key)} if inferred.key else {}
     columns = [replace(column, origin=column.origin or origins.get(column.name)) for column in parse_columns(key)]
+    if inferred.key and not inferred.keys.is_structured:
+        others = {
+            column.name
+            for column in parse_columns(inferred.columns or inferred.key)
+            if str(column.source).strip('"') not in inferred.keys.repeated
+        }
+        if len(columns) > 1 or columns[0].name in others:
+            raise SettingsError(
+                f"The Kafka key is not {key} in the sampled records. Use --key {shell_word(inferred.key)}, or add "
+                "--order with a column that grows with each change."
+            )
     if omitted := omitted_fields(inferred.sampled_keys, columns):
         raise SettingsError(
             f"The key omits these fields of the Kafka key, so different rows would be merged: {', '.join(omitted)}. "
@@ -41,7 +62,9 @@ def omissions(spec: Pipeline, inferred: Suggestion, sample: pa.RecordBatch) -> I
     """Yield a note for each part of the sampled records that the spec does not read."""
     columns = spec.source.columns
     parts = [column.source for column in columns if isinstance(column.source, RecordPart)]
-    if fields := omitted_fields(inferred.sampled_rows, columns):
+    if fields := [
+        each for each in omitted_fields(inferred.sampled_rows, columns) if each not in inferred.ignored_fields
+    ]:
         yield f"These sampled fields are left out: {', '.join(fields)}."
     if inferred.format == "Debezium":
         yield "The events' metadata, such as op and source, is left out. To keep it, set Debezium(envelope=…)."
@@ -54,10 +77,10 @@ def omissions(spec: Pipeline, inferred: Suggestion, sample: pa.RecordBatch) -> I
         yield f"These headers are left out: {', '.join(unread)}. To keep one, declare a column from _headers.NAME."
 
 
-def trial(spec: Pipeline, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoint]) -> list[str]:
-    """Decode the sample as a run would, and describe the result."""
+def trial(spec: Pipeline, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoint]) -> tuple[list[str], bool]:
+    """Decode the sample as a run would. Return a description of the result, and whether any record failed."""
     if not sample.num_rows:
-        return ["the spec was not checked against records, because none were sampled"]
+        return ["the spec was not checked against records, because none were sampled"], False
     needs_key = any(sink.needs_key for sink in spec.sinks)
     try:
         envelope = Envelope(
@@ -70,7 +93,7 @@ def trial(spec: Pipeline, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoi
         )
         opened = envelope.open(sample)
     except RatchetError as error:
-        return [f"the spec could not decode the sample: {error}"]
+        return [f"the spec could not decode the sample: {error}"], True
     reasons = Counter[str](opened.dead.column("error").to_pylist())
     lines = [f"the spec decodes {sample.num_rows - reasons.total():,} of {counted(sample.num_rows, 'sampled record')}"]
     lines += [f"  {counted(count, 'dead letter')}: {reason}" for reason, count in reasons.most_common(_MAX_REASONS)]
@@ -80,4 +103,4 @@ def trial(spec: Pipeline, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoi
         lines.append(f"  no decoded record has a field for {', '.join(absent)}")
     if opened.cut:
         lines.append(f"  {counted(opened.cut, 'value')} would be truncated to microseconds")
-    return lines
+    return lines, bool(reasons)

@@ -8,13 +8,18 @@ from itertools import chain, count
 from os.path import commonprefix
 
 from ratchet.errors import SettingsError
+from ratchet.operate.project.avro_records import schema_ids
+from ratchet.operate.project.registered import suggest_from_registry
 from ratchet.operate.project.rendering import Call, render
-from ratchet.operate.project.sampling import Suggestion
+from ratchet.operate.project.review import check_compaction
+from ratchet.operate.project.sampling import json_objects, suggest
 from ratchet.operate.project.scaffold import COMMON_SETTINGS, STANDARD_IMPORTS, Draft
+from ratchet.operate.project.topic_sample import Choices, Sample
 from ratchet.spec.declaration import LONGEST_ENDING, LONGEST_NAME
 from ratchet.spec.quoting import printable
 
 _INDENT = " " * 8
+_PARTITION_SUFFIX = re.compile(r"(_(default|(part|[a-z])?_?\d[\da-z]*))+$")
 
 
 def table_for(schema: str, topic: str, topics: Sequence[str], taken: Collection[str]) -> str:
@@ -26,28 +31,55 @@ def table_for(schema: str, topic: str, topics: Sequence[str], taken: Collection[
     return next(each for each in candidates if each not in taken)
 
 
-def draft_route(pipeline: str, topic: str, table: str, inferred: Suggestion) -> Draft:
-    """Draft an Upsert for change events, and otherwise an Append. Raises SettingsError for an unusable sample."""
+def draft_route(pipeline: str, table: str, sample: Sample, choices: Choices) -> Draft:
+    """Draft an Upsert for a table's changes, and otherwise an Append. Raises SettingsError for an unusable sample."""
+    values = list(sample.numbered("value").values())
+    if sample.failed:
+        # An unreadable topic would stop every route.
+        raise SettingsError(sample.summary)
+    if choices.registry and (schema_ids(sample, "value") or not json_objects(values)):
+        inferred = suggest_from_registry(sample, choices)
+    elif values:
+        inferred = suggest(sample, choices)
+    else:
+        raise SettingsError(
+            f"No values were sampled ({sample.summary}). Write its route by hand, or run this again later."
+        )
     if inferred.columns is None:
         raise SettingsError(" ".join(inferred.notes) or "Its values are not JSON objects. Write its route by hand.")
-    is_cdc = inferred.format == "Debezium"
-    if is_cdc and inferred.key is None:
-        raise SettingsError(
-            "Its change events have no Kafka key. Set the connector's message.key.columns, and snapshot the table "
-            "into an empty topic."
-        )
+    if inferred.doubt and choices.sink != "append":
+        raise SettingsError(inferred.doubt)
+    check_compaction(sample, inferred)
+    if (inferred.is_table or choices.sink == "upsert") and not inferred.key:
+        raise SettingsError(inferred.keys.problem or "Its values are not single rows. Write its route by hand.")
+    sink = "upsert" if inferred.is_table else "append"
     return Draft(
         pipeline,
-        topic,
+        sample.topic,
         inferred.columns,
-        "upsert" if is_cdc else "append",
+        sink,
         inferred.key,
-        format=inferred.format,
-        format_arguments=inferred.arguments,
+        inferred=inferred,
         notes=inferred.notes,
-        has_kafka_key=True,
         table=table,
     )
+
+
+def partition_notes(drafts: Sequence[Draft]) -> Iterator[str]:
+    """Yield a note for each group of tables with the same columns whose names differ only in a numbered suffix."""
+    groups: dict[tuple[str, str, str], list[str]] = {}
+    for draft in drafts:
+        if draft.key:
+            groups.setdefault((_PARTITION_SUFFIX.sub("", draft.topic), draft.key, draft.columns), []).append(
+                draft.topic
+            )
+    for topics in groups.values():
+        if len(topics) > 1:
+            yield (
+                f"Topics {', '.join(topics)} get separate tables, but may be partitions of one PostgreSQL table. For "
+                "one topic and table, set the connector's publish.via.partition.root=true, or "
+                "publish_via_partition_root on an existing publication, and snapshot the parent table."
+            )
 
 
 def import_line(drafts: Sequence[Draft]) -> str:
@@ -60,7 +92,7 @@ def route_lines(drafts: Sequence[Draft], shared_notes: Collection[str] = ()) -> 
         yield from render(Call("Route", [draft.topic_call()], {"sinks": [draft.sink_call()]}), _INDENT)
 
 
-def spec_module(drafts: Sequence[Draft], notes: Sequence[str]) -> str:
+def spec_module(name: str, pattern: str, drafts: Sequence[Draft], notes: Sequence[str]) -> str:
     """Return the source code of the spec. A note that applies to every route appears once."""
     shared = [note for note in drafts[0].notes if all(note in draft.notes for draft in drafts)]
     lines = [
@@ -69,7 +101,8 @@ def spec_module(drafts: Sequence[Draft], notes: Sequence[str]) -> str:
         "",
         *(f"# {printable(note)}" for note in (*notes, *shared)),
         "PIPELINE = Pipeline(",
-        *render(drafts[0].name, "    ", "name="),
+        *render(name, "    ", "name="),
+        *render(pattern, "    ", "topic_pattern="),
         "    routes=[",
         *route_lines(drafts, shared),
         "    ],",

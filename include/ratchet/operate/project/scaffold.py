@@ -11,13 +11,12 @@ from typing import Any
 
 from ratchet.errors import SettingsError
 from ratchet.operate.project.rendering import Call, Columns, render
+from ratchet.operate.project.suggestion import Suggestion
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import printable
 
-SAMPLE_SIZE = 100
-"""The number of offsets to sample per partition."""
-SINKS = ("append", "upsert", "accumulate")
+SINKS = ("append", "upsert", "accumulate", "first")
 STANDARD_IMPORTS = ("from datetime import timedelta", "")
 COMMON_SETTINGS = (
     "    # Stores whole records in the ledger database, so that backfills outlast Kafka's retention.",
@@ -41,38 +40,35 @@ class Draft:
     order: str | None = None
     """The column that determines a key's latest row in an Upsert."""
     has_transform: bool = False
-    format: str = "Json"
-    """The format of the values."""
-    format_arguments: Mapping[str, object] = field(default_factory=dict[str, object])
-    """Additional keyword arguments for the format."""
+    inferred: Suggestion = field(default_factory=Suggestion)
+    """The formats and the topic's settings."""
     notes: tuple[str, ...] = ()
     """Notes about the columns, written into the spec as comments."""
     jobs: str = "jobs"
     """The package of the transform."""
-    has_kafka_key: bool = False
-    """Whether `key` was inferred from the Kafka key."""
     table: str | None = None
     """The name of the sink, if it is not the pipeline's."""
 
     def imports(self) -> set[str]:
-        key = {"KafkaConnect"} if "key" in self.topic_call().keywords else set[str]()
-        return {self.format, "Pipeline", "Topic", self.sink.capitalize(), *key}
+        formats = (each.name for each in self.topic_call().keywords.values() if isinstance(each, Call))
+        return {"Pipeline", "Topic", self.sink.capitalize(), *formats}
 
     def sink_call(self) -> Call:
         return Call(self.sink.capitalize(), [self.table or self.name], self._sink_arguments())
 
     def topic_call(self) -> Call:
-        columns = self.columns
+        columns, inferred = self.columns, self.inferred
         formats: dict[str, object] = {}
-        if self.format == "Debezium" and self.key:
+        if inferred.is_table and self.key:
             fields, keys = parse_columns(columns), parse_columns(self.key)
             # Without an order column, Kafka orders the events of each Kafka key. That key may also have its own fields.
-            if not self.order or (self.has_kafka_key and not _is_subset(keys, fields)):
+            if not self.order or (self.key == inferred.key and not _is_subset(keys, fields)):
                 names = {column.name for column in keys}
                 columns = ", ".join(str(column) for column in fields if column.name not in names)
-                formats["key"] = Call("KafkaConnect", [Columns(self.key)], {})
-        formats["value"] = Call(self.format, [Columns(columns)] if columns else [], self.format_arguments)
-        return Call("Topic", [self.topic], formats)
+                formats["key"] = Call(inferred.keys.format, [Columns(self.key)], inferred.keys.arguments)
+        formats["value"] = Call(inferred.format, [Columns(columns)] if columns else [], inferred.arguments)
+        ignored = {"ignored_fields": list(inferred.ignored_fields)} if inferred.ignored_fields else {}
+        return Call("Topic", [self.topic], {**formats, **inferred.topic_arguments, **ignored})
 
     def spec(self) -> str:
         """Return the source code of the spec module."""
