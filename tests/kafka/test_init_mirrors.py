@@ -109,7 +109,7 @@ class Source:
         with Sandbox(spec, self.server, endpoints={"r": self.registry.endpoint}) as box:
             box.commit([each for each in self.records if spec.source.wants(each.topic)])
             columns = {sink.name: ", ".join(f'"{each.name}"' for each in sink.needed) for sink in spec.sinks}
-            return {sink: box.query(f"select {names} from {sink} order by {names}") for sink, names in columns.items()}
+            return {sink: box.query(f"select {names} from {sink} order by {names}") for sink, names in columns.items()}  # noqa: S608
 
     def table(self):
         (rows,) = self.tables().values()
