@@ -91,6 +91,7 @@ nav:
       - reference/spec.md
       - reference/combinations.md
       - reference/types.md
+      - reference/generated-specs.md
       - reference/scheduling.md
       - reference/connections.md
       - reference/destinations.md
