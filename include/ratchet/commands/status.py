@@ -10,7 +10,7 @@ import typer
 
 from ratchet.commands.context import JSON, NAME, ledger_of_environment, print_json
 from ratchet.commands.output import print_lines
-from ratchet.commands.retained_offsets import prompt_offsets, retained_offsets
+from ratchet.commands.retained_offsets import prompt_offsets, request_topic_names, retained_offsets
 from ratchet.errors import RatchetError
 
 if TYPE_CHECKING:
@@ -36,14 +36,16 @@ def status(
 ) -> None:
     """Show each pipeline's head, alerts, unfinished work, stale periods, and how far back it can be corrected."""
     from ratchet.operate.delivery import undelivered_totals
+    from ratchet.operate.project.mirrors import new_topics
     from ratchet.operate.snapshot.run_rate import find_excessive_runs
     from ratchet.operate.snapshot.status import statuses
     from ratchet.operate.snapshot.words import format_status
     from ratchet.protocol import key_exemptions
-    from ratchet.spec.loading import load_pipeline, load_pipelines
+    from ratchet.spec.loading import load_pipeline, load_pipelines, read_specs
 
     specs = [load_pipeline(name)] if name else list(load_pipelines().values())
     listed = (_LISTED if name else 0) if last is None else last
+    topic_names = request_topic_names() if any(spec.topic_pattern for spec in specs) else lambda: None
     with ledger_of_environment() as ledger, ledger.snapshot() as conn:
         undelivered = {spec.name: undelivered_totals.addresses(conn, spec) for spec in specs}
         key_warnings = {spec.name: key_exemptions.warning(conn, spec) for spec in specs}
@@ -57,6 +59,7 @@ def status(
             each,
             excessive_runs=find_excessive_runs(spec, each.rate),
             undelivered_totals=undelivered[spec.name],
+            new_topics=new_topics(spec, topic_names(), lambda: read_specs()[0].values()),
             key_warning=key_warnings[spec.name],
         )
         for spec, each in zip(specs, results, strict=True)

@@ -24,6 +24,7 @@ from ratchet.spec.reference import References
 from ratchet.spec.routes import FUNCTION, Route, check_routes, combined_source
 from ratchet.spec.source import DeletionColumns, Topic
 from ratchet.spec.sql import Sql
+from ratchet.spec.subscription import check_pattern
 
 DEAD_LETTERS = "dead_letters"
 """The name under which a transform returns records that it gives up."""
@@ -117,6 +118,11 @@ class Pipeline(Declaration, frozen=True):
     event_time: Annotated[str, Field(min_length=1)] | None = None
     """The source's timestamp or date column that the [dates of a backfill or replay](../guides/event-time.md) refer
     to. By default they mean Kafka's timestamps."""
+    topic_pattern: str | None = None
+    """With `routes`: a regular expression for the whole names of the topics that should have a route. `ratchet status`
+    names those that have none. It does not change which topics are read."""
+
+    _check_pattern = field_validator("topic_pattern")(check_pattern)
 
     @field_validator("keep_records", mode="before")
     @classmethod
@@ -208,6 +214,8 @@ class Pipeline(Declaration, frozen=True):
             yield "close: cannot be combined with routes. Read that topic in a separate pipeline with source="
         elif self.close is not None:
             yield from (f"close: {problem}" for problem in self.close.problems(self.source, self.sinks, self.plan))
+        if self.topic_pattern is not None and not self.routes:
+            yield "topic_pattern: applies only to routes. To read every matching topic, use Topic(pattern=…)"
         if self.lookups and not self.transform_modules:
             yield (
                 'lookups: only a Python transform can use a connection. Set transform to "module:function", or remove '
@@ -287,7 +295,9 @@ class Pipeline(Declaration, frozen=True):
     def branches(self) -> list[Pipeline]:
         """A single-topic spec for each route, to decode and transform with. Without routes, this spec itself."""
         without = {"routes": list[Route](), "gates": list[DeclaredGate](), "committers": list[Committer]()}
-        return [self.model_copy(update={**without, **dict(route)}) for route in self.routes] or [self]
+        return [self.model_copy(update={**without, "topic_pattern": None, **dict(route)}) for route in self.routes] or [
+            self
+        ]
 
     @property
     def _sources(self) -> list[Topic]:

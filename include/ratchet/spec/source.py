@@ -14,7 +14,7 @@ from pydantic import Field, InstanceOf, SerializeAsAny, field_validator, model_v
 from ratchet.spec.columns import Column, FieldPath, parse_columns
 from ratchet.spec.declaration import Declaration, column_list
 from ratchet.spec.limits import Limits
-from ratchet.spec.subscription import Subscription
+from ratchet.spec.subscription import Subscription, check_pattern
 from ratchet.spec.unwrap import DEFAULT_LIMIT, check_steps
 
 if TYPE_CHECKING:
@@ -196,18 +196,7 @@ class Topic(Declaration, frozen=True):
             raise ValueError(f"{len(names):,} topics are too many. A pipeline can read at most {_MOST_TOPICS:,}")
         return names[0] if len(names) == 1 else names
 
-    @field_validator("pattern")
-    @classmethod
-    def _is_a_pattern(cls, pattern: str | None) -> str | None:
-        try:
-            re.compile(pattern or "")
-        except re.error as error:
-            raise ValueError(f"{pattern!r} is not a valid regular expression: {error}") from None
-        if pattern == "":
-            raise ValueError(
-                "the pattern is empty. Use a regular expression that matches whole names, such as orders-.*"
-            )
-        return pattern
+    _check_pattern = field_validator("pattern")(check_pattern)
 
     @field_validator("value", mode="before")
     @classmethod

@@ -9,6 +9,17 @@ MARKS = "ratchet_marks"
 """The topic that stores the commit markers of Kafka destinations. Patterns never match it."""
 
 
+def check_pattern(pattern: str | None) -> str | None:
+    """Raise ValueError if a pattern for topic names is invalid or empty."""
+    try:
+        re.compile(pattern or "")
+    except re.error as error:
+        raise ValueError(f"{pattern!r} is not a valid regular expression: {error}") from None
+    if pattern == "":
+        raise ValueError("the pattern is empty. Use a regular expression that matches whole names, such as orders-.*")
+    return pattern
+
+
 @dataclass(frozen=True)
 class Subscription:
     """Names of topics, or a regular expression that matches whole names. With both, topics may be missing."""

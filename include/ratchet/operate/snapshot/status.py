@@ -20,6 +20,7 @@ from ratchet.ledger.transactions import is_newest, is_unfinished
 from ratchet.operate.attention import PipelinePosition as Position
 from ratchet.operate.attention import read_positions
 from ratchet.operate.periods.progress import PeriodProgress, period_progress
+from ratchet.operate.project.mirrors import NewTopics
 from ratchet.operate.snapshot.drift import recent_drift
 from ratchet.operate.snapshot.gaps import GapReport, reports
 from ratchet.operate.snapshot.given_up import GivenUp, is_dismissed, is_requested_again
@@ -207,6 +208,8 @@ class Status:
     """How far back the pipeline can be corrected. Set by `ratchet status`."""
     pending_erasures: tuple[Pending, ...] = ()
     """The erasures that have not reached every sink and destination."""
+    new_topics: NewTopics | None = None
+    """Set by `ratchet status` if the spec has a `topic_pattern`."""
 
     @property
     def in_progress(self) -> tuple[Standing, ...]:
