@@ -10,7 +10,7 @@ from sqlalchemy.dialects.postgresql import INT8MULTIRANGE
 from sqlalchemy.dialects.postgresql.ranges import MultiRange, Range
 
 from ratchet.ledger.cutoff import Cutoff
-from ratchet.ledger.schema import pipelines, slices, transactions
+from ratchet.ledger.schema import heads, pipelines, slices, transactions
 from ratchet.ledger.states import State
 from ratchet.values.time_spans import Spans, merged, to_micros
 from ratchet.values.txids import Txids
@@ -41,7 +41,7 @@ def loaded(conn: Connection, pipeline: str, column: str, txids: Txids, revision:
 def with_successors(conn: Connection, pipeline: str, txids: Txids) -> Txids:
     """Add all later transactions if one of these was revised, since their duplicates may have gained or lost a key."""
     is_revised = exists().where(_is_commit(pipeline, txids), _T.revision > 0)
-    head = conn.scalar(select(pipelines.c.head).where(pipelines.c.pipeline == pipeline, is_revised))
+    head = conn.scalar(select(heads.c.head).where(heads.c.pipeline == pipeline, is_revised))
     return txids | Txids.between(txids.first, head) if head else txids
 
 

@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 from sqlalchemy import Connection, func, select
 
 from ratchet.ledger.rows import PeriodState
-from ratchet.ledger.schema import period_events, periods, pipelines
+from ratchet.ledger.schema import heads, period_events, periods
 from ratchet.spec.periods import PERIODS_DAG
 
 _SILENCE = timedelta(minutes=10)
@@ -62,6 +62,6 @@ def period_progress(conn: Connection, names: Collection[str]) -> dict[str, Perio
     unannounced = select(func.min(e.at)).where(e.pipeline == p.pipeline, e.id > p.announced).scalar_subquery()
     # Without a stored deadline, the DAG has not run since the first commit.
     query = select(p.pipeline, func.least(func.coalesce(p.due_at, p.checked_at), unannounced))
-    query = query.join_from(periods, pipelines, pipelines.c.pipeline == p.pipeline)
-    due = {name: due_at for name, due_at in conn.execute(query.where(*is_closing, pipelines.c.head > 0))}
+    query = query.join_from(periods, heads, heads.c.pipeline == p.pipeline)
+    due = {name: due_at for name, due_at in conn.execute(query.where(*is_closing, heads.c.head > 0))}
     return {state.pipeline: PeriodProgress.of(state, due.get(state.pipeline)) for state in states}
