@@ -41,7 +41,7 @@ def loaded(conn: Connection, pipeline: str, column: str, txids: Txids, revision:
 def with_successors(conn: Connection, pipeline: str, txids: Txids) -> Txids:
     """Add all later transactions if one of these was revised, since their duplicates may have gained or lost a key."""
     is_revised = exists().where(_is_commit(pipeline, txids), _T.revision > 0)
-    head = conn.scalar(select(heads.c.head).where(heads.c.pipeline == pipeline, is_revised))
+    head = conn.scalar(select(heads.c.txid).where(heads.c.pipeline == pipeline, is_revised))
     return txids | Txids.between(txids.first, head) if head else txids
 
 

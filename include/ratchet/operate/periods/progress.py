@@ -63,5 +63,5 @@ def period_progress(conn: Connection, names: Collection[str]) -> dict[str, Perio
     # Without a stored deadline, the DAG has not run since the first commit.
     query = select(p.pipeline, func.least(func.coalesce(p.due_at, p.checked_at), unannounced))
     query = query.join_from(periods, heads, heads.c.pipeline == p.pipeline)
-    due = {name: due_at for name, due_at in conn.execute(query.where(*is_closing, heads.c.head > 0))}
+    due = {name: due_at for name, due_at in conn.execute(query.where(*is_closing, heads.c.txid > 0))}
     return {state.pipeline: PeriodProgress.of(state, due.get(state.pipeline)) for state in states}
