@@ -80,7 +80,7 @@ def write(conn: Connection, table: Table, keys: Sequence[str], rows: Subquery, u
     if not _has_more_rows(conn, table, 0):
         return conn.execute(insert(table).from_select(rows.c.keys(), select(rows)), execution_options=options).rowcount
     # The planner has no statistics for a new txid, so it cannot choose the join method.
-    other_join = "mergejoin" if _has_more_rows(conn, table, _SCAN_RATIO * size) else "nestloop"
+    other_join = "nestloop" if is_worth_scanning(conn, table, size) else "mergejoin"
     with disabled_plans(conn, "seqscan", "hashjoin", other_join):
         return conn.execute(_Merge(table, keys, rows, update), execution_options=options).rowcount
 
@@ -107,6 +107,11 @@ def overwrite(conn: Connection, table: Table, keys: list[str], rows: Subquery, s
     statement = postgresql.insert(table).from_select(rows.c.keys(), remaining)
     update = update_to(statement.excluded)
     conn.execute(statement.on_conflict_do_update(index_elements=keys, set_=update.values, where=update.where))
+
+
+def is_worth_scanning(conn: Connection, table: Table, keys: int) -> bool:
+    """Return whether reading the whole table is cheaper than searching its index for this number of keys."""
+    return not _has_more_rows(conn, table, _SCAN_RATIO * keys)
 
 
 def _has_more_rows(conn: Connection, table: Table, count: int) -> bool:

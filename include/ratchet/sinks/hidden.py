@@ -83,6 +83,8 @@ def checking(conn: Connection, sink: Sink, of: Delta) -> Generator[None]:
     from ratchet.ledger.background import BackgroundRead
 
     def count(conn: Connection) -> int:
+        # Parallel workers would compete with the DELETE.
+        conn.exec_driver_sql("set local max_parallel_workers_per_gather = 0")
         with delta.by_index(conn):
             return delta.count_rows(conn, sink, [of.txid], of.rows.writers)
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
-from typing import Any, Self
+from typing import Any, ClassVar, Self
 
 import sqlalchemy as sa
 from pydantic import model_validator
@@ -52,6 +52,8 @@ class Keyed(Sink, frozen=True):
     A transaction may have several rows of one key, of several writers or of one; the fold makes one of them first.
     """
 
+    fillfactor: ClassVar[int] = 80
+    """The percentage of each page that inserts fill. An update that fits in the rest needs no new index entry."""
     to: To = ()
     """Where the rows of its keys go besides, commit by commit: a `Table` in another database, a `KafkaTopic`, a
     `DeltaLake`, an `Iceberg`, or a list of such. The key must be `not null`."""
@@ -260,8 +262,10 @@ class Keyed(Sink, frozen=True):
             self._check_before(conn, of, of.release.before)
         # In key order, later statements visit each index page once.
         keys = sa.union_all(*versions).subquery("versions")
-        conn.execute(insert(touched).from_select(self.key_names, select(keys).distinct().order_by(*keys.c)))
+        with bulk_merge.disabled_plans(conn, "hashagg"):
+            conn.execute(insert(touched).from_select(self.key_names, select(keys).distinct().order_by(*keys.c)))
         count_rows(conn, touched)
+        fingerprint = self._start_fingerprint(conn, of)
         previous = None
         if of.has_totals and not (of.committed and self._delta_faults(conn, of.committed)):
             previous = self._folded(conn, of, "previous", touched, head)
@@ -270,11 +274,39 @@ class Keyed(Sink, frozen=True):
         copying = insert(into).from_select(columns, delta.select_rows(of.rows, self, *columns))
         delta.check_count(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
         self._check_delta(conn, of)
-        return Touched(touched, self._folded(conn, of, "folded", touched, head), head, previous)
+        return Touched(touched, self._folded(conn, of, "folded", touched, head), head, previous, fingerprint())
+
+    def _start_fingerprint(self, conn: Connection, of: Delta) -> Callable[[], int | None]:
+        """Hash a large replay's staged rows on a second connection. The returned function waits for the result."""
+        from ratchet.ledger.background import BackgroundRead
+
+        is_large = of.release is None and of.rows.count >= bulk_merge.MIN_ROWS
+        if not is_large or not bulk_merge.is_supported(conn, self.delta, delta.table(of.rows.relation, self)):
+            return lambda: None
+        staged = delta.select_rows(of.rows, self, *self._names, TXID.name).subquery("staged")
+        query = select(fingerprints.fingerprint(self.reduced(staged, self._names).subquery("merged"), self.written))
+
+        def read(reader: Connection) -> int:
+            make_room(reader)
+            # Parallel workers would compete with the commit.
+            reader.exec_driver_sql("set local max_parallel_workers_per_gather = 0")
+            return reader.execute(query).scalar_one()
+
+        return BackgroundRead(conn, read).result
 
     def _folded(self, conn: Connection, of: Delta, name: str, keys: Table, head: int) -> Table:
         folded = temporary(conn, self._named(name), [self.delta.c[n] for n in (*self._names, TXID.name)])
-        for same_key in matches_in(conn, self.delta, keys):
+        matches = matches_in(conn, self.delta, keys)
+        is_large = self.has_positions and of.rows.count >= bulk_merge.MIN_ROWS
+        if is_large and bulk_merge.is_worth_scanning(conn, self.delta, of.rows.count):
+            seen = select(self.delta).where(self.delta.c._txid <= head).subquery("seen")
+            winners = self.reduced(seen, self._names).subquery("winners")
+            rows = select(winners).join(keys, same_keys(winners, keys, self.key_names)[0])
+            with bulk_merge.disabled_plans(conn, "nestloop", "hashjoin", "indexscan"):
+                conn.execute(insert(folded).from_select(winners.c.keys(), rows))
+            # Keys with a null are still searched for.
+            matches = matches[1:]
+        for same_key in matches:
             self._fold_up_to(conn, of, folded, keys, same_key, head)
         return folded
 
@@ -320,7 +352,7 @@ class Keyed(Sink, frozen=True):
             self._put(conn, wanted, folded)
             logged[changed_keys.COUNT] = before.log_changes(of.pipeline, self.table, (of.txid, of.awaited_as))
         left.keys.drop(conn)
-        return {**self._noted(of, self.fingerprint(conn, of.txid, self.written)), **logged}
+        return {**self._noted(of, left.fingerprint or self.fingerprint(conn, of.txid, self.written)), **logged}
 
     def fingerprint(self, conn: Connection, txid: int, columns: Sequence[Column]) -> int:
         """The sum of PostgreSQL's hash of each row of a delta, one a key, by the columns that it was written with."""
@@ -536,8 +568,7 @@ def _target(sink: Keyed) -> Table:
     unique = sa.UniqueConstraint(*sink.key_names, name=f"{name}_key", postgresql_nulls_not_distinct=True)
     columns = map(sql_column, (*sink.state, TXID))
     table = Table(name, MetaData(), *columns, unique, schema=schema)
-    # Room in each page, so that an update of a row does not touch the index.
-    return with_storage_parameters(table, {"fillfactor": 80})
+    return with_storage_parameters(table, {"fillfactor": sink.fillfactor})
 
 
 @cache

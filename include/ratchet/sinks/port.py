@@ -136,6 +136,8 @@ class Touched:
     head: int
     previous: Table | None = None
     """If the sink has totals and the replaced delta was intact, what the keys folded to before the revision."""
+    fingerprint: int | None = None
+    """The new delta's fingerprint, if a second connection has computed it."""
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Literal, NoReturn
+from typing import TYPE_CHECKING, ClassVar, Literal, NoReturn
 
 import sqlalchemy as sa
 from pydantic import field_validator, model_validator
@@ -52,6 +52,8 @@ class Upsert(Keyed, frozen=True):
     has said from where on keys are in other partitions, a record from there on is later than every one before.
     """
 
+    fillfactor: ClassVar[int] = 50
+    """A replay or a new snapshot updates every row of a page in one transaction."""
     kind: Literal["upsert"] = "upsert"
     key: str
     """The columns that make a key, as `"id bigint"`."""
@@ -291,9 +293,10 @@ class Upsert(Keyed, frozen=True):
         if not of.replaces:
             self._check_deletions(conn, of)
 
-    def _mine(self, of: Delta) -> CTE:
+    def _mine(self, of: Delta, *conditions: sa.ColumnElement[bool]) -> CTE:
         """A transaction's rows: for the first row of a result PostgreSQL would else go through all keys there are."""
-        return select(self.delta).where(self.delta.c._txid == of.txid).cte("mine").prefix_with("MATERIALIZED")
+        rows = select(*self.delta.c[*self.key_names], self.delta.c._partition)
+        return rows.where(self.delta.c._txid == of.txid, *conditions).cte("mine").prefix_with("MATERIALIZED")
 
     def _check_folded(self, conn: Connection, of: Delta, living: int, changed: int) -> None:
         if self.order is None and living != changed:
@@ -305,10 +308,10 @@ class Upsert(Keyed, frozen=True):
 
     def _check_deletions(self, conn: Connection, of: Delta) -> None:
         """A deletion of a row that came from another partition; other rows are counted as they are folded."""
-        mine, into = self._mine(of), self.target
+        mine, into = self._mine(of, self.delta.c._deleted), self.target
         for same_key in same_keys(mine, into, self.key_names):
             other = and_(same_key, mine.c._partition != into.c._partition, into.c._txid >= of.since)
-            found = select(*(mine.c[k] for k in self.key_names)).join_from(mine, into, other).where(mine.c._deleted)
+            found = select(*(mine.c[k] for k in self.key_names)).join_from(mine, into, other)
             clash = conn.execute(found.limit(1)).one_or_none()
             if clash is not None:
                 self._refuse(conn, of, tuple(clash))

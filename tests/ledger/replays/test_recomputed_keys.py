@@ -100,6 +100,7 @@ def test_random_replays_match_a_full_recomputation(sandbox, monkeypatch, seed):
     chance, history, compacted = Random(seed), {}, 0
     for step in range(24):
         monkeypatch.setattr(bulk_merge, "MIN_ROWS", chance.choice([1, 100]))
+        monkeypatch.setattr(bulk_merge, "_SCAN_RATIO", 1_000 if step % 3 else 0)
         records = random_records(chance)
         if step < 9 or chance.random() < 0.35:
             txid = box.commit(records)
@@ -114,6 +115,22 @@ def test_random_replays_match_a_full_recomputation(sandbox, monkeypatch, seed):
         for query, expected in recomputed(history).items():
             assert Counter(tuples(box, query)) == Counter(expected), (step, query)
     assert has_subtotals(box) and box.verify() == []
+
+
+@slow
+def test_large_replay_scans_the_deltas(sandbox, monkeypatch):
+    monkeypatch.setattr(bulk_merge, "MIN_ROWS", 1)
+    box = sandbox(Upsert("newest", key="k string", columns="a bigint", order="a"))
+
+    def records(*pairs):
+        return [{"k": k, "a": a} for k, a in pairs]
+
+    box.commit(records(("lowered", 5), ("dropped", 1), ("other", 1), (None, 3)))
+    box.commit(records(("lowered", 9), ("dropped", 2), ("gone", 1), (None, 4)))
+    box.replay(2, records(("lowered", 4), ("new", 1), ("newer", 2), (None, 2)))
+    expected = [("lowered", 5, 1), ("dropped", 1, 1), ("other", 1, 1), (None, 3, 1), ("new", 1, 2), ("newer", 2, 2)]
+    assert Counter(tuples(box, "select k, a, _txid from newest")) == Counter(expected)
+    assert box.verify() == []
 
 
 @slow(except_first=True)

@@ -64,6 +64,8 @@ class Postgres:
             "max_connections": 200,
             "shared_buffers": "256MB",
             "max_wal_size": "4GB",
+            # With the default, a large commit writes its WAL itself instead of leaving it to the WAL writer.
+            "wal_buffers": "64MB",
             "timezone": "UTC",
             "log_timezone": "UTC",
         }

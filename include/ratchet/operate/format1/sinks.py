@@ -20,6 +20,7 @@ from ratchet.operate.format1.ledger import pipeline_roles
 from ratchet.operate.format1.replacement import OLD_SCHEMA, Replacement, execute, names
 from ratchet.sinks import catalog, delta, tables
 from ratchet.sinks.catalog import CatalogColumn
+from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.port import Sink
 from ratchet.sinks.tables import Made
 
@@ -152,5 +153,5 @@ def _set_fillfactor(conn: Connection, sink: Sink) -> None:
         "and pg_has_role(relowner, 'usage')",
         sql.Identifier(*sink.table).as_string(None),
     )
-    if untouched.fetchone():
-        execute(conn, "alter table {} set (fillfactor = 80)", sink.table)
+    if isinstance(sink, Keyed) and untouched.fetchone():
+        execute(conn, "alter table {} set (fillfactor = {})", sink.table, sink.fillfactor)
