@@ -25,6 +25,7 @@ from ratchet.sinks.append import Append
 from ratchet.sinks.first import First
 from ratchet.sinks.upsert import Upsert
 from ratchet.spec.committer import Committer
+from ratchet.spec.consumer_group import ConsumerGroup
 from ratchet.spec.limits import Limits
 from ratchet.spec.parts import Arrivals
 from ratchet.spec.periods import Periods
@@ -43,6 +44,7 @@ __all__ = [
     "CloudEvents",
     "Committer",
     "Condition",
+    "ConsumerGroup",
     "Csv",
     "Custom",
     "Debezium",

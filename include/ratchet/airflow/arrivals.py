@@ -78,7 +78,7 @@ def arrivals_of(spec: Pipeline, runs: Arrivals) -> Asset:
         max_in_flight=spec.max_in_flight,
         min_records=runs.min_records,
         max_wait=runs.max_wait.total_seconds(),
-        begins_late=spec.source.begin == "latest",
+        begins_late=any(each.source.begin == "latest" for each in spec.routes or [spec]),
         pattern=spec.source.pattern,
         min_interval=runs.min_interval.total_seconds(),
         large_backlog=min(spec.max_records, spec.slice_records),

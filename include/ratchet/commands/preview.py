@@ -46,7 +46,7 @@ def preview(
     """Show the sink rows and dead letters that the next records would produce, without writing anything."""
     from ratchet.ledger.transactions import read_line
     from ratchet.operate.preview_ranges import next_records, records_at
-    from ratchet.protocol.offsets.start import times
+    from ratchet.protocol.offsets.start import lookups, times
     from ratchet.source.kafka import Kafka
     from ratchet.source.offsets import KnownLogs
     from ratchet.spark.engine import session_for
@@ -65,7 +65,8 @@ def preview(
             with ledger_of_environment() as ledger:
                 with ledger.snapshot() as conn:
                     pipeline = read_line(conn, spec.name)
-                known = KnownLogs(pipeline.topics) if pipeline else None
+                known = KnownLogs(pipeline.topics) if pipeline else KnownLogs()
+                known = replace(known, lookups=lookups(spec, known.topics))
                 offsets = brokers.offsets(spec.source, None, known, *times(spec))
                 work = next_records(ledger, spec, offsets, records)
     work = _with_current_limits(spec, work, by_offset=offset is not None)
@@ -87,11 +88,13 @@ def _with_current_limits(spec: Pipeline, work: SliceWork, *, by_offset: bool = F
     from ratchet.ledger import migrations
     from ratchet.operate.preview_ranges import without_erased
     from ratchet.protocol import key_exemptions, row_limits
+    from ratchet.protocol.offsets import sink_starts
 
     reports = row_limits.ask(spec, partial(connection_of, spec))
     with suppress(RatchetError), ledger_of_environment() as ledger, ledger.snapshot() as conn:
         migrations.check(conn)
         work = without_erased(conn, work) if by_offset else work
+        work = replace(work, sink_starts=sink_starts.for_logs(conn, spec, work.topics))
         work = replace(work, exempt_key_fields=key_exemptions.exempt_fields(conn, spec))
         return replace(work, limits=row_limits.current(conn, spec, reports), ledger_url=ledger.url)
     return replace(work, limits=row_limits.current(None, spec, reports))

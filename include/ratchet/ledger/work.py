@@ -228,6 +228,8 @@ class Vote:
 
 Relation = tuple[str, str]
 """(schema, name) of a table that rows are written into."""
+SinkOffsets = Mapping[str, Mapping[int, int]]
+"""The first offset that a sink gets, by sink and pipeline-wide partition. The default is 0."""
 ExemptKeyFields = Mapping[str, Sequence[str]] | None
 """The key fields that may be undeclared, by topic. None exempts all fields."""
 
@@ -265,6 +267,7 @@ class SliceWork:
     """Whether the job keeps the records that it reads from Kafka."""
     schemas: KeptSchemas | None = None
     """The registry schemas of kept records."""
+    sink_starts: SinkOffsets = field(default_factory=dict[str, Mapping[int, int]])
 
     @property
     def reads_kafka(self) -> bool:

@@ -38,6 +38,7 @@ from ratchet.operate.replays import missing_history
 from ratchet.operate.roles import Granted, check_owner, grant
 from ratchet.protocol import code_versions, key_exemptions, sink_gaps
 from ratchet.protocol.delivery.deliver import Open
+from ratchet.protocol.offsets import sink_starts
 from ratchet.sinks import catalog, tables
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
@@ -206,13 +207,15 @@ def _migrate(
                 absent = {sink.name for sink in all_sinks_of(spec) if not catalog.kind_of(conn, *sink.table)}
                 changes = _bring(conn, spec, who, say)
                 direct_schemas.check(conn, spec, inspected)
-                sink_gaps.track(conn, spec, created=absent & {each.sink for each in changes if each.tables})
+                created = absent & {each.sink for each in changes if each.tables}
+                starts = sink_starts.register(conn, spec, created)
+                sink_gaps.track(conn, spec, created=created)
                 changes, sinks = missing_history.additions(conn, spec, changes)
                 register_periods(conn, spec, changes, say)
                 # Earlier releases did not record this. A migration does not otherwise need the transform's files.
                 with suppress(SpecError):
                     code_versions.record(conn, spec, spec.code_hash)
-                advice += replay_advice.after_additions(conn, spec, sinks)
+                advice += [*starts, *replay_advice.after_additions(conn, spec, sinks)]
                 if any(each.widened for each in changes):
                     advice += replay_advice.after_widening(conn, spec)
             made += changes

@@ -40,7 +40,7 @@ def next_records(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, most: in
             )
         else:
             course = course_of(conn, offsets_topics.as_joined(line, offsets))
-            new = offsets_topics.starts(spec, line.topics, offsets)
+            new = offsets_topics.starts(conn, spec, line, offsets)
             course = replace(course, previous=new | course.previous)
     course = course.next if course.is_at_end else course
     check_readable(spec.name, course, offsets)

@@ -18,7 +18,7 @@ from ratchet.protocol import backlog, claims, due, halts, tombstones
 from ratchet.protocol.begin_result import Begun, Skip, Skipped, build_result
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.halt_report import why_halted
-from ratchet.protocol.offsets import generations, topics
+from ratchet.protocol.offsets import generations, route_rules, topics
 from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.offsets.generations import Known
 from ratchet.protocol.pause import why_paused
@@ -210,7 +210,8 @@ def _allocate(
     store_cut(conn, spec.name, row.txid, cut(planned, slice_records))
     start = start_offsets.of_first(conn, line)
     joined = topics.joined(conn, line, row.txid)
-    notes = [str(each) for each in (start, start_offsets.report_rule_change(conn, spec, line)) if each]
+    ignored = route_rules.describe_ignored(conn, spec, line) if spec.routes else None
+    notes = [str(each) for each in (start, start_offsets.report_rule_change(conn, spec, line, ignored)) if each]
     notes += [topics.describe_join(each) for each in joined]
     if kafka.day_cut and sum(map(len, planned)) < sum(map(len, uncut)):
         notes.append(kafka.day_cut.describe(spec.timezone))

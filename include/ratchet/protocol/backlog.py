@@ -136,5 +136,5 @@ def planning_position(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -
         return Course(begins.starts), begins
     course = course_of(conn, topics.as_joined(line, offsets))
     course = course.next if course.is_at_end else course
-    new = topics.starts(spec, line.topics, offsets)
+    new = topics.starts(conn, spec, line, offsets)
     return replace(course, previous=new | course.previous), of_first(conn, line)

@@ -181,7 +181,7 @@ def _heard(
         before = replace(before, batch_bytes=None)
     since = start_offsets.times(spec) if known == generations.NOTHING_KNOWN else ()
     asked_at = tombstones.now(ledger, spec)
-    offsets = kafka_offsets(before, known.logs, *since)
+    offsets = kafka_offsets(before, replace(known.logs, lookups=start_offsets.lookups(spec, known.topics)), *since)
     with ledger.begin(dry_run=dry_run) as conn:
         begins = generations.register(conn, spec, offsets)
         # The line may have been dropped meanwhile, which has to stay so.

@@ -25,6 +25,7 @@ from ratchet.ledger.transactions import move, read_transaction
 from ratchet.ledger.work import Claim, Relation, SinkVote, SliceToken, SliceWork, Vote, counted
 from ratchet.protocol import code_versions, cutoffs, keeping, key_exemptions, row_limits, tombstones
 from ratchet.protocol.failures import other_code
+from ratchet.protocol.offsets import sink_starts
 from ratchet.protocol.offsets.generations import lineages, source_of
 from ratchet.protocol.plan import read_ranges
 from ratchet.protocol.prepare import Prepared, prepare_if_complete
@@ -276,6 +277,7 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
         baseline=code_versions.baseline(conn, spec, row.txid, current.slice) if is_checked else None,
         kept=manifest,
         keeps=keeps,
+        sink_starts=sink_starts.for_transaction(conn, spec, row.txid),
         schemas=keeping.schemas_to_use(conn, spec, row, keeps=keeps),
     )
 

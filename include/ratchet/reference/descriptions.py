@@ -147,9 +147,11 @@ FIELDS: Mapping[type, Mapping[str, str]] = {
         ),
         "begin": (
             'The starting position: `"earliest"` for the first available offsets, `"latest"` for the last stable '
-            "offsets, a `datetime` with a time zone for the first record at or after it, or `{partition: offset}` "
+            "offsets, a `datetime` with a time zone for the first record at or after it, a `ConsumerGroup` for its "
+            "committed offsets, or `{partition: offset}` "
             "for all partitions (`{topic: {partition: offset}}` for several topics). The first run that reaches "
-            "Kafka fixes the position. Partitions added later are read from their beginning."
+            "Kafka fixes the position. Partitions added later are read from their beginning. In a running route, "
+            '`"unread"` or offsets set the [start of new sinks](../guides/starting-offsets.md#reload-one-route).'
         ),
     },
     Arrivals: {

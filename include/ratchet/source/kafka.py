@@ -35,10 +35,11 @@ from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.interval import IntervalEnd, Stamps, interval_ends, millis, stamps_of
 from ratchet.source.lineage import EpochEnd, Lineage, LogComparison, compare_partitions
 from ratchet.source.metadata import MetadataClient, Subscription, describe_privilege
-from ratchet.source.offsets import KnownLogs, OpenTransaction, TopicOffsets
+from ratchet.source.offsets import GroupOffsets, KnownLogs, OpenTransaction, TopicOffsets
 from ratchet.source.port import SCHEMA, Origin
 from ratchet.source.properties import unfit_for_columnar
 from ratchet.source.topics import Place
+from ratchet.spec.consumer_group import ConsumerGroup
 
 T = TypeVar("T")
 _OF_MEMBERS = (
@@ -101,6 +102,8 @@ class Kafka(MetadataClient):
             topics, places = self._found(asked, known)
             names = [*topics.ids]
             kept = self._kept(names, compacted=not isinstance(asked, Sequence) and asked.compacted)
+            lookups = {start for name, start in known.lookups if name is None or name in topics.ids}
+            groups = {each.name: self._group(each.name) for each in lookups if isinstance(each, ConsumerGroup)}
             beginning = self._list_offsets(topics, places, OffsetSpec.EARLIEST)
             latest = self._listed(topics, places, OffsetSpec.LATEST)
             logs = {} if known.lineages is None else self._compared(topics, known.lineages, latest, beginning)
@@ -124,6 +127,8 @@ class Kafka(MetadataClient):
                 undecided=self._undecided(topics, held) if held else {},
                 since=None if since is None else self._since(topics, since, written),
                 kept_tombstones=kept,
+                times={each: self._since(topics, each, written) for each in lookups if isinstance(each, datetime)},
+                groups=groups,
             )
 
         named = asked if isinstance(asked, Sequence) else [*asked.names]
@@ -256,6 +261,19 @@ class Kafka(MetadataClient):
             return consume(_batch_of(r.partition, polled) for r in ranges for polled in self._committed(r) if polled)
 
         return self._with_retries(poll, f"READ on {titled([*origins])}")
+
+    def _group(self, name: str) -> GroupOffsets:
+        """Fetch a group's state and then its offsets, because a member commits before it leaves."""
+        try:
+            # Unlike DescribeGroups, ListGroups covers both of Kafka's rebalance protocols.
+            states = {each["group_state"] for each in self._open().list_groups() if each["group_id"] == name}
+            fetched = self._open().list_group_offsets({name: None})[name]
+        except client_errors.AuthorizationError as error:
+            raise self._not_granted(f"DESCRIBE on consumer group {name!r}", type(error).__name__) from error
+        committed = {(tp.topic, tp.partition): each.offset for tp, each in fetched.items() if each.offset >= 0}
+        if committed and not states:
+            raise client_errors.CoordinatorNotAvailableError(f"no broker lists consumer group {name!r}")
+        return GroupOffsets(name, bool(states - {"Empty", "Dead"}), committed)
 
     def _count(self, r: OffsetRange) -> int:
         return sum(map(len, self._committed(r)))

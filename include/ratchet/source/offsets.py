@@ -11,6 +11,7 @@ from ratchet.ledger.topics import Topics, number_of
 from ratchet.ledger.work import OffsetRange, utc
 from ratchet.source.interval import FutureRecords
 from ratchet.source.lineage import Lineage
+from ratchet.spec.consumer_group import ConsumerGroup
 
 T = TypeVar("T")
 HANGS_AFTER = timedelta(minutes=15)
@@ -34,6 +35,19 @@ class OpenTransaction:
 
 
 @dataclass(frozen=True)
+class GroupOffsets:
+    """A consumer group's committed offsets by (topic, partition), and whether it has members."""
+
+    name: str
+    is_active: bool
+    committed: Mapping[tuple[str, int], int]
+
+
+StartLookups = tuple[tuple[str | None, datetime | ConsumerGroup], ...]
+"""Starting positions to look up, each with the topic that needs it if it exists, or None for any topic."""
+
+
+@dataclass(frozen=True)
 class KnownLogs:
     """The pipeline's numbered topics and, if they are to be compared, their recorded leader epochs.
 
@@ -43,6 +57,7 @@ class KnownLogs:
     topics: Topics = field(default_factory=Topics)
     lineages: Mapping[int, Lineage] | None = None
     may_lack: bool = False
+    lookups: StartLookups = ()
 
 
 @dataclass(frozen=True)
@@ -57,6 +72,7 @@ class TopicOffsets:
 
     If a data interval was given, `wanted` is its end offset and `ahead` has the future-dated records before that. If a
     timestamp was given, `since` is the first offset at or after it, or the end of the log if there is none.
+    `times` and `groups` have the results of `KnownLogs.lookups`.
 
     `kept_tombstones` is the tombstone retention, or None if the topics are not compacted.
 
@@ -75,6 +91,8 @@ class TopicOffsets:
     ahead: Mapping[int, FutureRecords] = field(default_factory=dict[int, FutureRecords])
     since: Mapping[int, int] | None = None
     kept_tombstones: timedelta | None = None
+    times: Mapping[datetime, Mapping[int, int]] = field(default_factory=dict[datetime, Mapping[int, int]])
+    groups: Mapping[str, GroupOffsets] = field(default_factory=dict[str, GroupOffsets])
 
     @property
     def title(self) -> str:
@@ -106,6 +124,8 @@ class TopicOffsets:
             only(self.ahead),
             None if self.since is None else only(self.since),
             self.kept_tombstones,
+            {time: only(offsets) for time, offsets in self.times.items()},
+            self.groups,
         )
 
     def same(self, partition: int, until: int) -> int:

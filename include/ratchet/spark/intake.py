@@ -12,7 +12,7 @@ from ratchet.errors import IncompleteRead, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row, needs_whole_key
 from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.topics import PER_TOPIC, Topics
-from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, ExemptKeyFields, OffsetRange, SliceWork, divided
+from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, ExemptKeyFields, OffsetRange, SinkOffsets, SliceWork, divided
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.writer import Writer
@@ -34,6 +34,7 @@ from ratchet.spec.event_time import EventColumn
 from ratchet.spec.periods import Periods
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
+from ratchet.transforms.routing import from_offsets
 
 
 @dataclass(frozen=True)
@@ -70,6 +71,7 @@ class Intake:
     keeps: bool = False
     with_schemas: SliceWork | None = None
     """The slice, if it has kept registry schemas."""
+    sink_starts: SinkOffsets = field(default_factory=dict)
 
     @classmethod
     def of(
@@ -111,6 +113,7 @@ class Intake:
             replay=work if work.baseline else None,
             kept=work.kept and KeptSource(work.ledger_url, work.kept, work.ranges),
             keeps=work.keeps,
+            sink_starts=work.sink_starts,
             with_schemas=work if work.schemas else None,
             routes={topic: route.for_work(work) for topic, route in (self.routes or {}).items()},
         )
@@ -200,8 +203,11 @@ class Intake:
             intake = replace(intake, servers=replace(self.servers, endpoints=endpoints))
             return intake._envelope(), intake._comparison(dead_letters) if dead_letters else None
 
+        first_offsets = self._first_offsets()
         for batch in batches:
-            for topic, records in split_by_topic(batch, self.topics) if routes else [("", batch)]:
+            for topic, records in (
+                split_by_topic(from_offsets(batch, first_offsets), self.topics) if routes else [("", batch)]
+            ):
                 if routes and topic not in routes:
                     yield reject_unrouted(topic, records)
                     continue
@@ -211,6 +217,14 @@ class Intake:
                         tally.lost(comparison.losses(records, piece))
                     yield piece
             find_schemas(batch)
+
+    def _first_offsets(self) -> dict[int, int]:
+        """Return the offsets before which no sink of a route takes records, so that they need not be decodable."""
+        offsets: dict[int, int] = {}
+        for route in (self.routes or {}).values() if self.sink_starts else ():
+            starts = [self.sink_starts.get(sink.name, {}) for sink in route.sinks]
+            offsets |= {p: min(each.get(p, 0) for each in starts) for p in starts[0]}
+        return offsets
 
     def _comparison(self, dead_letters: DeadLetters) -> Comparison:
         def envelope(topic: Topic) -> Envelope:

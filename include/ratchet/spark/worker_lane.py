@@ -62,7 +62,7 @@ class WriteTask:
                 f"{self.spec.name}: this worker has code hash {self.spec.job_hash}, but the driver has "
                 f"{self.job_hash}. Install the same version on every machine in the cluster."
             )
-        transform = transform_of(self.spec, self.intake.topics, self.intake.servers.endpoints)
+        transform = transform_of(self.spec, self.intake.topics, self.intake.servers.endpoints, self.intake.sink_starts)
         sinks = sinks_of(self.spec)
         by_name = {sink.name: sink for sink in sinks}
         # Replays come in quick succession, and a new session costs PostgreSQL more than a small one's rows.
@@ -98,7 +98,7 @@ class SinkRowsTask:
     @withholding
     def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """The rows that the sink needs, batch by batch."""
-        transform = transform_of(self.spec, self.intake.topics, self.intake.servers.endpoints)
+        transform = transform_of(self.spec, self.intake.topics, self.intake.servers.endpoints, self.intake.sink_starts)
         screen = Screen(self.spec, self.work.limits, self.work.topics, self.work.ledger_url)
         for opened in self.intake.restricted_to(self.spec.source_of(self.sink)).opened(batches, Tally()):
             tables: list[pa.Table] = []

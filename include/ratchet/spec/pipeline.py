@@ -193,6 +193,8 @@ class Pipeline(Declaration, frozen=True):
         for branch in self.branches:
             prefix = f"route {branch.source.title!r}: " if self.routes else ""
             yield from (prefix + problem for problem in branch._source_problems())
+        if self.source.begin == "unread" and not self.routes:
+            yield 'source: begin="unread" applies to the new sinks of a route. Move the topic and sinks into a Route(…)'
         tables = [sink.table for sink in self.sinks]
         for sink in self.sinks:
             if tables.count(sink.table) > 1:

@@ -15,14 +15,14 @@ from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.source import DeclaredFormat, Topic
 
 FUNCTION = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_]\w*")
-_SHARED_SETTINGS = ("compacted", "reader", "begin", "join")
+_SHARED_SETTINGS = ("compacted", "reader", "join")
 
 
 class Route(Declaration, frozen=True):
     """One topic of a pipeline, and the sinks that it feeds."""
 
     source: Topic = Field(kw_only=False)
-    """A single topic. All routes must have the same `compacted`, `reader`, `begin` and `join`, and they share the
+    """A single topic. All routes must have the same `compacted`, `reader` and `join`, and they share the
     largest `batch_bytes` limit."""
     transform: str | None = None
     """A function over Arrow tables, as `module:function`. Without one, columns are matched by name."""
@@ -37,8 +37,6 @@ class Route(Declaration, frozen=True):
                 "a route reads one topic. Generate a route for each with `ratchet init --pattern`, or merge topics of "
                 "one format in a pipeline with source="
             )
-        if isinstance(source.begin, dict):
-            raise ValueError("begin cannot list offsets in a route. Use a time, or a pipeline with source=")
         return source
 
     @field_validator("transform", mode="before")
@@ -87,6 +85,10 @@ def check_routes(routes: list[Route]) -> list[Route]:
     return routes
 
 
+def differ_in_begin(routes: Sequence[Route]) -> bool:
+    return any(route.source.begin != routes[0].source.begin for route in routes)
+
+
 def combined_source(routes: Sequence[Route]) -> Topic:
     """Return the source from which a pipeline with these routes plans its transactions.
 
@@ -98,6 +100,7 @@ def combined_source(routes: Sequence[Route]) -> Topic:
         name=names,
         pattern="|".join(map(re.escape, names)),
         value=RoutedFormat(topics=topics),
+        begin="earliest" if differ_in_begin(routes) else topics[0].begin,
         limits=Limits(batch_bytes=max(topic.limits.batch_bytes for topic in topics)),
         **{setting: getattr(topics[0], setting) for setting in _SHARED_SETTINGS},
     )

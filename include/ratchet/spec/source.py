@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Literal, cast
 from pydantic import Field, InstanceOf, SerializeAsAny, field_validator, model_validator
 
 from ratchet.spec.columns import Column, FieldPath, parse_columns
+from ratchet.spec.consumer_group import ConsumerGroup
 from ratchet.spec.declaration import Declaration, column_list
 from ratchet.spec.limits import Limits
 from ratchet.spec.subscription import Subscription, check_pattern
@@ -25,9 +26,9 @@ else:
 
 Offsets = dict[int, int] | dict[str, dict[int, int]]
 """{partition: offset} of a topic; of several {topic: {partition: offset}}."""
-Beginning = Literal["earliest", "latest"] | datetime | Offsets
+Beginning = Literal["earliest", "latest", "unread"] | datetime | InstanceOf[ConsumerGroup] | Offsets
 """Where a line begins, as a spec says it."""
-_BEGINNINGS = 'use "earliest", "latest", a datetime with a time zone, or {partition: offset}'
+_BEGINNINGS = 'use "earliest", "latest", a datetime with a time zone, ConsumerGroup("name"), or {partition: offset}'
 _BY_TOPIC = "for several topics, use {topic: {partition: offset}} and list every topic"
 _MOST_PARTITIONS, _MOST_OFFSETS = 1_000_000, 2**63
 _MOST_TOPICS = 2_000
@@ -255,7 +256,7 @@ class Topic(Declaration, frozen=True):
                     raise ValueError(f"invalid entry {topic!r}: {of!r}; {_BY_TOPIC}")
                 _places(cast("Mapping[object, object]", of))
             return places
-        if begin not in ("earliest", "latest"):
+        if not isinstance(begin, ConsumerGroup) and begin not in ("earliest", "latest", "unread"):
             raise ValueError(f"invalid value {begin!r}; {_BEGINNINGS}")
         return begin
 
@@ -374,6 +375,8 @@ class Topic(Declaration, frozen=True):
         match self.begin:
             case datetime():
                 return self.begin.isoformat()
+            case ConsumerGroup():
+                return f"ConsumerGroup({self.begin.name!r})"
             case dict():
                 return str(_sorted(self.begin))
             case _:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
@@ -173,9 +173,10 @@ def _routed_outputs(
     """Compute `outputs_of` for a pipeline with routes."""
     kind_of(spec)  # Rejects DataFrame transforms.
     topics, limits = (work.topics, work.limits) if work else (_topics(spec), row_limits.current(None, spec))
-    transform = transform_of(spec, topics, endpoints)
+    starts = work.sink_starts if work else {}
+    transform = transform_of(spec, topics, endpoints, starts)
     screen = Screen(spec, limits, topics, work.ledger_url if work else "")
-    intake = Intake.of(spec, topics, Servers({}, endpoints), None)
+    intake = replace(Intake.of(spec, topics, Servers({}, endpoints), None), sink_starts=starts)
     tables: defaultdict[str, list[pa.Table]] = defaultdict(list)
     for opened in intake.decode(iter([given])):
         tally.opened(opened)

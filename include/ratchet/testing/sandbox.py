@@ -88,6 +88,7 @@ class Sandbox:
         self._partitions: list[int] = []
         self._offsets: dict[int, list[int]] = {}
         self._topics: list[str] = []
+        self._first_rules: dict[str, str] = {}
         self._runs = count(1)
         self._newest_event: dict[str, Any] | None = None
         self._stack = ExitStack()
@@ -115,6 +116,7 @@ class Sandbox:
             routes = [route.model_copy(update=_without_destinations(route)) for route in spec.routes]
             spec = spec.model_copy(update={"routes": routes, **_without_destinations(spec)})
         changes = {"source": spec.source.model_copy(update=source), "plan": "stable", "schedule": None, "runs": None}
+        changes |= {"routes": [self._without_first_begin(route) for route in spec.routes]}
         changes |= {"max_records": _NO_LIMIT, "slice_records": _NO_LIMIT}
         self.spec = spec.model_copy(update=changes)
         """The spec as the sandbox runs it."""
@@ -187,6 +189,13 @@ class Sandbox:
         with psycopg.connect(self.url) as conn, conn.cursor(row_factory=dict_row) as cursor:
             cursor.execute(statement.encode(), parameters)
             return cursor.fetchall() if cursor.description is not None else []
+
+    def _without_first_begin(self, route: Route) -> Route:
+        """Drop the `begin` with which a topic starts, because it refers to Kafka. A later one can reload the route."""
+        source = route.source
+        if self._first_rules.setdefault(source.title, source.rule) != source.rule or source.begin == "unread":
+            return route
+        return route.model_copy(update={"source": source.model_copy(update={"begin": "earliest"})})
 
     def _run_all(self) -> None:
         if any(sink.is_direct and sink.destinations[0].is_log for sink in self.spec.sinks):

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
-from ratchet.errors import RatchetError, RecordsLost, TombstonesLost, TopicChanged
+from ratchet.errors import RatchetError, RecordsLost, SpecError, TombstonesLost, TopicChanged
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line
 from ratchet.ledger.topics import titled
@@ -15,9 +16,10 @@ from ratchet.ledger.work import counted
 from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, warning
 from ratchet.operate.snapshot.lag import lags, topics_to_query
 from ratchet.protocol import tombstones
-from ratchet.protocol.offsets import topics
+from ratchet.protocol.backlog import planning_position
+from ratchet.protocol.offsets import route_rules, topics
 from ratchet.protocol.offsets.generations import lineages
-from ratchet.protocol.offsets.start import read_start
+from ratchet.protocol.offsets.start import lookups, read_start
 from ratchet.protocol.plan import check_readable, course_of
 from ratchet.source.kafka import Kafka
 from ratchet.source.offsets import KnownLogs
@@ -111,23 +113,43 @@ def _topic_id(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Itera
 def _begin(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
-        rule = read_start(conn, line).rule if line else spec.source.rule
-    findings = list(_skipped_after_restore(kafka, spec, line))
+        rule = read_start(conn, line).rule if line and not spec.routes else spec.source.rule
+        ignored = route_rules.describe_ignored(conn, spec, line) if line else None
+    findings = [*_skipped_after_restore(kafka, spec, line), *_unusable_start(kafka, ledger, spec, line)]
+    if ignored:
+        findings.append(warning("begin", ignored, f"Restore the earlier value. {route_rules.RELOAD}."))
     if rule != spec.source.rule:
         message = f"begin={spec.source.rule} has no effect, because the pipeline started with begin={rule}"
         findings.append(warning("begin", message, "Restore that value. To start elsewhere, create a new pipeline."))
     yield from findings or [ok("begin", f"the pipeline {'started' if line else 'will start'} where its spec says")]
 
 
+def _unusable_start(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline, line: Line | None) -> Iterator[Finding]:
+    """Warn if the next run could not start from a consumer group, or from the time that a route names."""
+    known = KnownLogs(line.topics) if line else KnownLogs()
+    if not (wanted := lookups(spec, known.topics)):
+        return
+    with Kafka(dict(kafka)) as client:
+        offsets = client.offsets(spec.source, known=replace(known, lookups=wanted))
+    try:
+        with ledger.snapshot() as conn:
+            planning_position(conn, spec, offsets)
+    except SpecError as error:
+        problem, _, remedy = str(error).partition("; no transaction was started. ")
+        yield warning("begin", problem, remedy)
+
+
 def _skipped_after_restore(kafka: Mapping[str, str], spec: Pipeline, line: Line | None) -> Iterator[Finding]:
     """Warn if a topic will start at its end although the pipeline's consumer group shows that it was read before."""
     option, group = "join" if line else "begin", f"ratchet-{spec.name}"
-    if getattr(spec.source, option) != "latest":
+    latest = [each.source for each in spec.routes or [spec] if getattr(each.source, option) == "latest"]
+    if not latest:
         return
     try:
         with Kafka(dict(kafka)) as client:
             known = line.topics if line else None
             new = set(client.topics(spec.source, known).names).difference(known.names if known else ())
+            new = {name for name in new if any(each.wants(name) for each in latest)}
             read = sorted({topic for topic, _ in client.mirrored(group, new)}) if new else []
     except RatchetError as error:
         # Runs do not need access to the group.

@@ -181,13 +181,14 @@ def _source(pipeline: Param, txid: Param) -> Executable:
     return select(func.max(ranges.c.source)).where(ranges.c.pipeline == pipeline, ranges.c.txid == txid)
 
 
-def ends(conn: Connection, pipeline: str, source: int) -> dict[int, int] | None:
+def ends(conn: Connection, pipeline: str, source: int, last: int | None = None) -> dict[int, int] | None:
     """Return the offset up to which each partition of a generation is readable, or None for the newest generation.
 
     Below its starting offsets, a later generation has the same records, unless the topic was recreated.
+    Generations after `last` are ignored.
     """
     c = topics.c
-    conditions = (c.pipeline == pipeline, c.source >= source)
+    conditions = (c.pipeline == pipeline, c.source.between(source, last) if last else c.source >= source)
     rows = conn.execute(select(c.source, c.number, c.topic_id).where(*conditions).order_by(c.source, c.number))
     topic_ids: dict[int, dict[int, str]] = {}
     for generation, number, topic_id in rows:

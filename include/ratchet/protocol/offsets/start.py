@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
@@ -14,9 +14,12 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import ranges, sources
 from ratchet.ledger.topics import Topics, of_line
 from ratchet.ledger.work import utc
-from ratchet.source.offsets import TopicOffsets
+from ratchet.protocol.offsets.groups import group_starts
+from ratchet.source.offsets import StartLookups, TopicOffsets
+from ratchet.spec.consumer_group import ConsumerGroup
 from ratchet.spec.pipeline import Pipeline
-from ratchet.spec.source import Offsets
+from ratchet.spec.routes import differ_in_begin
+from ratchet.spec.source import Beginning, Offsets, Topic
 
 FIRST = 1
 """The number of a pipeline's first source generation."""
@@ -33,6 +36,11 @@ class StartingOffsets:
     rule: str
     starts: dict[int, int]
     logs: dict[int, int]
+    routes: Mapping[str, str] = field(default_factory=dict[str, str])
+    """The rule of each route's topic, including absent ones, unless one rule also covers routes added later."""
+
+    def rule_of(self, topic: str) -> str | None:
+        return self.routes.get(topic) if self.routes else self.rule
 
     def __str__(self) -> str:
         positions = [f"{self.topics.said(p)} at {offset}" for p, offset in sorted(self.starts.items())]
@@ -47,53 +55,87 @@ class StartingOffsets:
     @classmethod
     def read(cls, topics: Topics, stored: Mapping[str, Any]) -> StartingOffsets:
         """Parse the form that the ledger stores."""
-        return cls(topics, stored["rule"], *(_from_json(stored[name]) for name in ("starts", "logs")))
+        starts, logs = _from_json(stored["starts"]), _from_json(stored["logs"])
+        return cls(topics, stored["rule"], starts, logs, stored.get("routes", {}))
 
     @property
     def stored(self) -> dict[str, Any]:
         """The form that the ledger and the history store."""
-        return {"rule": self.rule, "starts": _to_json(self.starts), "logs": _to_json(self.logs)}
+        routes = {"routes": self.routes} if self.routes else {}
+        return {"rule": self.rule, "starts": _to_json(self.starts), "logs": _to_json(self.logs), **routes}
 
 
 def resolve_start(spec: Pipeline, offsets: TopicOffsets) -> StartingOffsets:
-    """Return the offsets at which the pipeline would start now.
+    """Return the offsets at which the pipeline would start now. Raises the errors of `resolve_topic`."""
+    if not (spec.routes and (differ_in_begin(spec.routes) or isinstance(spec.source.begin, dict | ConsumerGroup))):
+        starts = resolve_topic(spec.name, spec.source, offsets)
+        return StartingOffsets(offsets.topics, spec.source.rule, starts, dict(offsets.beginning))
+    starts, rules = dict[int, int](), {route.source.title: route.source.rule for route in spec.routes}
+    for route in spec.routes:
+        if (number := offsets.topics.number(route.source.title)) is not None:
+            starts |= resolve_topic(spec.name, route.source, offsets.of([number]), number)
+    rule = " or ".join(dict.fromkeys(rules.values()))
+    return StartingOffsets(offsets.topics, rule, starts, dict(offsets.beginning), rules)
+
+
+def resolve_topic(pipeline: str, topic: Topic, offsets: TopicOffsets, number: int = 0) -> dict[int, int]:
+    """Apply `topic.begin` to all partitions in `offsets`. `number` is that of a single topic.
 
     Raises:
-        SpecError: The spec names an offset outside its log, or does not list exactly the topic's partitions.
-        Fenced: The spec names a timestamp whose offsets were not fetched.
+        SpecError: An offset is missing or outside its log, or the consumer group is still active.
+        Fenced: The spec names a timestamp or group whose offsets were not fetched.
     """
-    topic = spec.source
     match topic.begin:
-        case "earliest":
+        case "earliest" | "unread":
             starts = offsets.beginning
         case "latest":
             starts = offsets.stable
         case datetime():
-            if offsets.since is None:
-                raise Fenced(
-                    f"{spec.name}: the pipeline was dropped while this run was starting, so no transaction was "
-                    "started. Run it again."
-                )
-            starts = offsets.since
+            starts = offsets.times.get(topic.begin, offsets.since)
+        case ConsumerGroup():
+            group = offsets.groups.get(topic.begin.name)
+            starts = group_starts(pipeline, topic, group, offsets) if group else None
         case _:
-            starts = _validate(spec.name, _by_partition(spec.name, topic.begin, offsets), offsets)
-    return StartingOffsets(offsets.topics, topic.rule, dict(starts), dict(offsets.beginning))
+            starts = _validate(pipeline, _by_partition(pipeline, topic.begin, offsets, number), offsets)
+    if starts is None:
+        raise Fenced(
+            f"{pipeline}: the pipeline was dropped while this run was starting, so no transaction was started. Run it "
+            "again."
+        )
+    return dict(starts)
 
 
 def times(spec: Pipeline) -> tuple[datetime, ...]:
-    """Return the timestamp to look up in Kafka before the pipeline starts, if the spec names one."""
+    """Return the timestamp to look up in Kafka before the pipeline starts, if all of its topics share one."""
     return (spec.source.begin,) if isinstance(spec.source.begin, datetime) else ()
 
 
+def lookups(spec: Pipeline, started: Topics) -> StartLookups:
+    """Return the groups and the routes' own timestamps to look up for topics that have not started yet."""
+    if not spec.routes:
+        return ((None, spec.source.begin),) if isinstance(spec.source.begin, ConsumerGroup) and not started else ()
+    return tuple(
+        (topic.title, topic.begin)
+        for topic in (route.source for route in spec.routes)
+        if isinstance(topic.begin, datetime | ConsumerGroup)
+        and topic.begin not in times(spec)
+        and topic.title not in started.names
+    )
+
+
 def decide(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> StartingOffsets:
-    """Choose the offsets of a pipeline that starts in this database transaction, and reject a future timestamp."""
-    begin = spec.source.begin
+    """Choose the offsets of a pipeline that starts in this database transaction."""
+    for each in spec.routes or [spec]:
+        reject_future(conn, spec.name, each.source.begin)
+    return resolve_start(spec, offsets)
+
+
+def reject_future(conn: Connection, pipeline: str, begin: Beginning) -> None:
     if isinstance(begin, datetime) and conn.execute(select(func.clock_timestamp() < literal(begin))).scalar_one():
         raise SpecError(
-            f"{spec.name}: Topic.begin: {utc(begin)} is in the future, so earlier records would be loaded until then; "
+            f"{pipeline}: Topic.begin: {utc(begin)} is in the future, so earlier records would be loaded until then; "
             "no transaction was started. Use a time in the past, or start the first run after that time."
         )
-    return resolve_start(spec, offsets)
 
 
 def store_start(conn: Connection, pipeline: str, beginning: StartingOffsets) -> None:
@@ -114,30 +156,31 @@ def of_first(conn: Connection, line: Line) -> StartingOffsets | None:
     return None if line.last_txid else read_start(conn, line)
 
 
-def report_rule_change(conn: Connection, spec: Pipeline, line: Line) -> str | None:
+def report_rule_change(conn: Connection, spec: Pipeline, line: Line, of_routes: str | None = None) -> str | None:
     """Return a notice, once, that a change of `Topic.begin` has no effect. The caller holds the pipeline's lock."""
-    rule, begun = spec.source.rule, sources.c.begun
+    begun = sources.c.begun
     original, reported = conn.execute(
         select(begun["rule"].astext, begun["told"].astext).where(*_is_first_generation(line))
     ).one()
+    rule = (of_routes or original) if spec.routes else spec.source.rule
     if rule == (reported or original):
         return None
     updated = begun.concat(func.jsonb_build_object("told", rule))
     conn.execute(update(sources).where(*_is_first_generation(line)).values(begun=updated))
     if rule == original:
         return None
-    return (
+    return of_routes or (
         f"Topic.begin is now {_short(rule)}, but the pipeline started with {_short(original)} and continues from its "
         "last planned offsets"
     )
 
 
-def _by_partition(pipeline: str, begin: Offsets, offsets: TopicOffsets) -> dict[int, int]:
+def _by_partition(pipeline: str, begin: Offsets, offsets: TopicOffsets, single: int) -> dict[int, int]:
     """Key the spec's offsets by the pipeline's partition numbers. Raises SpecError for an unknown topic."""
     topics, starts = offsets.topics, dict[int, int]()
     for key, value in begin.items():
         if not isinstance(value, dict):
-            starts[int(key)] = value
+            starts[of_line(single, int(key))] = value
             continue
         number = topics.number(str(key))
         if number is None:

@@ -18,10 +18,14 @@ from ratchet.errors import TopicChanged
 from ratchet.ledger import topic_rows
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import pipelines, ranges, topics
-from ratchet.ledger.topics import Topics, number_of, titled
-from ratchet.protocol.offsets.start import StartingOffsets
+from ratchet.ledger.topics import Topics, titled
+from ratchet.protocol.offsets.route_rules import own_starts
+from ratchet.protocol.offsets.start import StartingOffsets, read_start, reject_future, resolve_topic
 from ratchet.source.offsets import TopicOffsets
+from ratchet.spec.consumer_group import ConsumerGroup
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.routes import differ_in_begin
+from ratchet.spec.source import Topic
 
 ABSENT_REMEDY = "Unless the source table is empty, correct the name or grant DESCRIBE on it."
 
@@ -62,11 +66,30 @@ def added(in_ledger: Topics, in_kafka: Topics) -> set[int]:
     return {number for number in range(len(in_ledger), len(in_kafka)) if in_kafka.of[number].topic_id}
 
 
-def starts(spec: Pipeline, in_ledger: Topics, offsets: TopicOffsets) -> dict[int, int]:
+def starts(conn: Connection, spec: Pipeline, line: Line, offsets: TopicOffsets) -> dict[int, int]:
     """Return the starting offsets, by partition, of the topics that would join now."""
-    where = offsets.beginning if spec.source.join == "earliest" else offsets.stable
-    new = added(in_ledger, offsets.topics)
-    return {p: offset for p, offset in where.items() if number_of(p) in new}
+    joining = (_start_of(conn, spec, line, offsets, number) for number in added(line.topics, offsets.topics))
+    return {p: offset for start in joining for p, offset in start.starts.items()}
+
+
+def _start_of(conn: Connection, spec: Pipeline, line: Line, offsets: TopicOffsets, number: int) -> StartingOffsets:
+    """Apply the `begin` of a joining topic's route if it has its own, and otherwise `join`."""
+    name, own = offsets.topics.names[number], offsets.of([number])
+    topic = next((route.source for route in spec.routes if route.source.title == name), None)
+    if topic is None or not _has_own_begin(conn, spec, line, topic):
+        where = own.beginning if spec.source.join == "earliest" else own.stable
+        return StartingOffsets(offsets.topics, spec.source.join, where, own.beginning)
+    reject_future(conn, spec.name, topic.begin)
+    first = resolve_topic(spec.name, topic, own, number)
+    return StartingOffsets(offsets.topics, topic.rule, first, own.beginning, {name: topic.rule})
+
+
+def _has_own_begin(conn: Connection, spec: Pipeline, line: Line, topic: Topic) -> bool:
+    if isinstance(topic.begin, dict) or topic.begin == "unread":
+        return True
+    is_specific = isinstance(topic.begin, ConsumerGroup) or (topic.begin != "earliest" and differ_in_begin(spec.routes))
+    # The pipeline's initial rule refers to the time of its first run, when this topic was absent.
+    return is_specific and topic.rule != read_start(conn, line).rule_of(topic.title)
 
 
 def as_joined(line: Line, offsets: TopicOffsets) -> Line:
@@ -88,12 +111,9 @@ def join(conn: Connection, spec: Pipeline, line: Line, offsets: TopicOffsets) ->
     updated = as_joined(line, offsets)
     if updated == line:
         return line
-    new_starts = starts(spec, line.topics, offsets)
     for number in sorted(added(line.topics, offsets.topics)):
-        topic_starts = {p: offset for p, offset in sorted(new_starts.items()) if number_of(p) == number}
-        start = StartingOffsets(
-            offsets.topics, spec.source.join, topic_starts, {p: offsets.beginning[p] for p in topic_starts}
-        )
+        start = _start_of(conn, spec, line, offsets, number)
+        topic_starts = dict(sorted(start.starts.items()))
         columns: dict[str, Any] = {"joined_txid": line.last_txid + 1, "begun": start.stored}
         topic_rows.keep(conn, line.pipeline, line.source, Topics(updated.topics.of[: number + 1]), number, **columns)
         row = {"pipeline": line.pipeline, "source": line.source, "txid": 0, "from_offset": None}
@@ -116,7 +136,7 @@ def describe_join(start: StartingOffsets) -> str:
     """Describe a newly added topic and its starting offsets in one line."""
     names = titled([*start.topics.by_topic(start.starts)])
     positions = ", ".join(f"{start.topics.said(p)} at {offset}" for p, offset in start.starts.items())
-    return f"added {names} to the pipeline with join={start.rule}: {positions}"
+    return f"added {names} to the pipeline with {'begin' if start.routes else 'join'}={start.rule}: {positions}"
 
 
 def describe_absent(spec: Pipeline, in_kafka: Topics) -> str | None:
@@ -132,7 +152,8 @@ def first_txids(conn: Connection, spec: Pipeline) -> dict[str, float]:
     c = topics.c
     query = select(c.topic, func.max(c.joined_txid)).where(c.pipeline == spec.name).group_by(c.topic)
     txids: dict[str, int] = {topic: txid or 1 for topic, txid in conn.execute(query)}
-    return {sink.name: txids.get(route.source.title, inf) for route in spec.routes for sink in route.sinks}
+    first = {sink.name: txids.get(route.source.title, inf) for route in spec.routes for sink in route.sinks}
+    return first | {name: start.first_txid for name, start in own_starts(conn, spec).items()}
 
 
 def gone(spec: Pipeline, in_ledger: Topics, offsets: TopicOffsets) -> set[int]:

@@ -1,0 +1,35 @@
+"""The stored starting offsets of sinks that start later than their route."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+
+from sqlalchemy import Connection, insert, select
+
+from ratchet.ledger.schema import sink_starts
+
+
+@dataclass(frozen=True)
+class SinkStart:
+    """A sink's first offset in each Kafka partition, as of the source generation `source`."""
+
+    topic: str
+    rule: str
+    source: int
+    offsets: Mapping[int, int]
+    first_txid: int
+
+
+def read(conn: Connection, pipeline: str) -> dict[tuple[str, ...], SinkStart]:
+    """Return the starts by (schema, table), including those of sinks that are no longer declared."""
+    return {
+        tuple(row.sink.split(".")): SinkStart(
+            row.topic, row.rule, row.source, {int(p): offset for p, offset in row.offsets.items()}, row.first_txid
+        )
+        for row in conn.execute(select(sink_starts).where(sink_starts.c.pipeline == pipeline))
+    }
+
+
+def store(conn: Connection, pipeline: str, table: tuple[str, str], start: SinkStart) -> None:
+    conn.execute(insert(sink_starts).values(pipeline=pipeline, sink=".".join(table), **asdict(start)))

@@ -1,0 +1,149 @@
+"""Starting offsets for the new sinks of a running route, which reload its table while the other routes continue.
+
+Plans are unaffected: jobs read the earlier records, and withhold them from the sink. A start never lies beyond the
+planned offsets, so it does not apply to later source generations, whose offsets may repeat.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import cast
+
+from sqlalchemy import Connection, func, select
+
+from ratchet.errors import NotMigrated
+from ratchet.ledger import sink_starts
+from ratchet.ledger.rows import Line
+from ratchet.ledger.schema import ranges
+from ratchet.ledger.sink_starts import SinkStart
+from ratchet.ledger.topics import Topics, of_kafka
+from ratchet.ledger.transactions import lock_pipeline, read_line
+from ratchet.ledger.work import SinkOffsets
+from ratchet.protocol.offsets import route_rules
+from ratchet.protocol.offsets.generations import FIRST, ends, source_of
+from ratchet.protocol.plan import MOST_OFFSETS, previous_until, ranges_of, reached
+from ratchet.spec.consumer_group import ConsumerGroup
+from ratchet.spec.parts import DeclaredSink
+from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.routes import differ_in_begin
+from ratchet.spec.source import Topic
+
+
+def register(conn: Connection, spec: Pipeline, created: Collection[str]) -> list[str]:
+    """Store the starts of the sinks that a migration adds, and return its notices. `created` have new tables.
+
+    Raises:
+        NotMigrated: A new sink cannot start where its route says.
+    """
+    line = read_line(conn, spec.name) if spec.routes else None
+    if line is None:
+        return []
+    stored, notices = sink_starts.read(conn, spec.name), list[str]()
+    changed = {route.source.title for route in route_rules.changed(conn, spec, line)}
+    for route in spec.routes:
+        topic = route.source
+        if not (topic.title in changed or (topic.begin == "unread" and topic.title in line.topics.names)):
+            continue
+        for sink in route.sinks:
+            if sink.table not in stored and _is_new(sink, line, created) and (start := _resolve(conn, spec, topic)):
+                sink_starts.store(conn, spec.name, sink.table, start)
+                notices.append(
+                    f"{sink.name} starts at offsets {start.offsets} of {topic.title}, and never gets earlier records"
+                )
+    if ignored := route_rules.describe_ignored(conn, spec, line):
+        notices.append(f"WARNING: {ignored}. {route_rules.RELOAD}")
+    return [f"{spec.name}: {notice}" for notice in notices]
+
+
+def first_txids(conn: Connection, spec: Pipeline) -> dict[str, int]:
+    """Return the first txid that can have records for each sink with its own start."""
+    return {name: start.first_txid for name, start in route_rules.own_starts(conn, spec).items()}
+
+
+def for_transaction(conn: Connection, spec: Pipeline, txid: int) -> SinkOffsets:
+    """Return the first offsets of the sinks that skip some of a transaction's records."""
+    if not (starts := route_rules.own_starts(conn, spec)):
+        return {}
+    source, planned = source_of(conn, spec.name, txid), ranges_of(conn, spec.name, txid)
+    result: dict[str, dict[int, int]] = {}
+    for name, start in starts.items():
+        shared = ends(conn, spec.name, source, start.source) if source < start.source else None
+        for r in (each for each in planned if each.topic == start.topic):
+            first = MOST_OFFSETS if txid < start.first_txid else _first_offset(start, r.partition, source, shared)
+            if first > r.from_offset:
+                result.setdefault(name, {})[r.partition] = first
+    return result
+
+
+def for_logs(conn: Connection, spec: Pipeline, topics: Topics) -> SinkOffsets:
+    """Return the first offsets in Kafka's current logs, with the partition numbers of `topics`."""
+    line, result = read_line(conn, spec.name), dict[str, dict[int, int]]()
+    for name, start in route_rules.own_starts(conn, spec).items():
+        if line and line.topics.ids.get(start.topic) == topics.ids.get(start.topic, ""):
+            shared = line.topics.by_topic(ends(conn, spec.name, start.source) or {}).get(start.topic, {})
+            result[name] = {
+                topics.partition(start.topic, p): min(offset, shared.get(p, offset))
+                for p, offset in start.offsets.items()
+            }
+    return result
+
+
+def _first_offset(start: SinkStart, partition: int, source: int, shared: Mapping[int, int] | None) -> int:
+    """Translate a start to a generation. An earlier one has the same records only below the offsets in `shared`."""
+    if source > start.source:
+        return 0
+    offset = start.offsets.get(of_kafka(partition), 0)
+    return offset if shared is None or offset < shared.get(partition, 0) else MOST_OFFSETS
+
+
+def _is_new(sink: DeclaredSink, line: Line, created: Collection[str]) -> bool:
+    known = {name.removeprefix("public.") for name in line.sinks}
+    if sink.derived_from or sink.name.removeprefix("public.") in known:
+        return False
+    # Before its first commit, a pipeline may not have recorded its sinks.
+    return bool(known) or sink.name in created
+
+
+def _resolve(conn: Connection, spec: Pipeline, topic: Topic) -> SinkStart | None:
+    """Return a new sink's start, or None if it starts with its topic."""
+    line = lock_pipeline(conn, spec.name)
+    assert line is not None, "it was just read"
+    if topic.begin == "unread":
+        source, committed = reached(conn, line)
+        offsets = line.topics.by_topic(committed).get(topic.title, {})
+        return SinkStart(topic.title, topic.rule, source, offsets, line.turn)
+    if isinstance(topic.begin, dict):
+        offsets = dict(sorted(cast("dict[int, int]", topic.begin).items()))
+        return _locate(conn, line, SinkStart(topic.title, topic.rule, line.source, offsets, line.last_txid + 1))
+    if topic.begin != "earliest" and (differ_in_begin(spec.routes) or isinstance(topic.begin, ConsumerGroup)):
+        raise NotMigrated(
+            f"the pipeline already reads {topic.title}, so a new sink cannot start at begin={topic.rule}. Use "
+            'begin="unread" for the first uncommitted records, or list offsets'
+        )
+    return None
+
+
+def _locate(conn: Connection, line: Line, start: SinkStart) -> SinkStart:
+    """Check that the pipeline has planned the offsets, and find the first transaction with records from there on."""
+    name, c, txids = line.pipeline, ranges.c, [start.first_txid]
+    planned = line.topics.by_topic(previous_until(conn, name, line.source)).get(start.topic, {})
+    if start.offsets.keys() != planned.keys():
+        raise NotMigrated(
+            f'begin must list exactly the partitions of {start.topic}, as in begin={planned}. Or use begin="unread"'
+        )
+    generations = {source: ends(conn, name, source, line.source) for source in range(FIRST, line.source + 1)}
+    for number, offset in start.offsets.items():
+        partition, oldest = line.topics.partition(start.topic, number), planned[number]
+        for source, shared in generations.items():
+            same = c.pipeline == name, c.source == source, c.partition == partition, c.txid > line.pruned
+            if shared is None or shared.get(partition):
+                oldest = conn.execute(select(func.least(func.min(c.from_offset), oldest)).where(*same)).scalar_one()
+            later = c.until_offset > _first_offset(start, partition, source, shared)
+            txids += conn.scalars(select(c.txid).where(*same, later).order_by(c.until_offset).limit(1))
+        if not oldest <= offset <= planned[number]:
+            raise NotMigrated(
+                f"begin: offset {offset} of {line.topics.said(partition)} is outside the pipeline's transactions. Use "
+                f'an offset from {oldest} to {planned[number]}, or begin="unread"'
+            )
+    return replace(start, first_txid=min(txids))

@@ -1,0 +1,153 @@
+"""Pipelines that start from a consumer group, and routes with different starting positions."""
+
+import ast
+import subprocess
+from datetime import UTC, datetime
+from functools import partial
+from uuid import uuid4
+
+import pytest
+from kafka import TopicPartition
+
+from ratchet import Append, ConsumerGroup, Json, Pipeline, Route, Topic
+from ratchet.errors import NotGranted, SpecError
+from ratchet.ledger.connection import Ledger
+from ratchet.operate.doctor.topics import _begin
+from ratchet.operate.migrate import migrate
+from ratchet.operate.next_plan import upcoming
+from ratchet.source.kafka import Kafka
+from tests.unit.test_docs import ROOT
+from tests.until import until
+
+from .driven import Driven, send
+from .groups import member
+
+pytestmark = pytest.mark.slow
+VALUE = Json("a bigint")
+
+
+def single(topics, begin):
+    return Pipeline(name="p", source=Topic(topics, value=VALUE, begin=begin), sinks=[Append("t", columns="a bigint")])
+
+
+def routed(begins):
+    routes = [
+        Route(Topic(topic, value=VALUE, begin=begin), sinks=[Append(f"t{n}", columns="a bigint")])
+        for n, (topic, begin) in enumerate(begins.items())
+    ]
+    return Pipeline(name="p", routes=routes)
+
+
+def plan(driven, spec):
+    """Start a transaction, and return its positions."""
+    migrate(driven.ledger.url, [spec])
+    begun = driven.begin(spec, uuid4().hex)
+    assert "no effect" not in begun.message
+    ranges = (r for part in begun.slices for r in part.ranges)
+    return sorted((*r.place, offset) for r in ranges for offset in range(r.from_offset, r.until_offset))
+
+
+@pytest.fixture
+def driven(ledger_url, client, kafka_properties):
+    with Ledger(ledger_url) as ledger:
+        yield Driven(ledger, client, kafka_properties)
+
+
+@pytest.fixture
+def group():
+    return ConsumerGroup(f"connect-{uuid4().hex}")
+
+
+@pytest.mark.parametrize("with_routes", [False, True])
+def test_takeover_has_no_gap_or_overlap(driven, make_topic, group, with_routes):
+    topics = [make_topic(3), make_topic(2)]
+    for topic in topics:
+        send(driven.properties, topic, 20, partitions=2)
+    spec = routed(dict.fromkeys(topics, group)) if with_routes else single(topics, group)
+    with member(driven.properties, group.name, topics, 33) as consumed:
+        with pytest.raises(SpecError, match=r"has live members.*Stop its consumers"):
+            plan(driven, spec)
+        assert "has live members" in str(*_begin(driven.properties, driven.ledger, spec))
+    committed = driven.client.mirrored(group.name, topics)
+    assert "33 earlier offsets" in upcoming(driven.ledger, spec, partial(driven.client.offsets, spec.source)).begins
+    everything = sorted((topic, p, offset) for topic in topics for p in (0, 1) for offset in range(10))
+    assert sorted(consumed + plan(driven, spec)) == everything
+    assert driven.client.mirrored(group.name, topics) == committed
+    send(driven.properties, topics[0], 1)
+    with member(driven.properties, group.name, topics, 8):
+        assert plan(driven, spec) == [(topics[0], 0, 10)]
+
+
+@pytest.mark.all
+def test_java_consumer_with_the_new_rebalance_protocol(driven, make_topic, group):
+    topic = make_topic()
+    send(driven.properties, topic, 3)
+    command = ["java", "-cp", f"{ROOT}/.jars/broker/*", "org.apache.kafka.tools.consumer.ConsoleConsumer"]
+    command += ["--bootstrap-server", driven.properties["bootstrap.servers"], "--topic", topic, "--group", group.name]
+    command += ["--from-beginning", "--max-messages", "5", "--command-property", "group.protocol=consumer"]
+    with subprocess.Popen(command) as consumer:
+        try:
+            until("the consumer commits", lambda: driven.client.mirrored(group.name, [topic]), 90)
+            with pytest.raises(SpecError, match="has live members"):
+                plan(driven, single(topic, group))
+            send(driven.properties, topic, 4)
+            assert consumer.wait(60) == 0
+        finally:
+            consumer.kill()
+    assert plan(driven, single(topic, group)) == [(topic, 0, 5), (topic, 0, 6)]
+
+
+@pytest.mark.parametrize("with_routes", [False, True])
+def test_unusable_offsets(driven, make_topic, group, with_routes):
+    other, topic = sorted([make_topic(4), make_topic(4)])
+    send(driven.properties, topic, 9, partitions=3)
+
+    def start(begin):
+        return plan(driven, routed({other: "earliest", topic: begin}) if with_routes else single(topic, begin))
+
+    with pytest.raises(SpecError, match=r"does not exist or has no committed offsets.*expired"):
+        start(group)
+    driven.client.mirror(group.name, {(topic, 0): 4})
+    with pytest.raises(SpecError, match=rf"beyond the end of the log \({topic}-0 at 4\)"):
+        start(group)
+    driven.client.mirror(group.name, {(topic, 0): 3, (topic, 1): 1})
+    driven.client.admin.delete_records({TopicPartition(topic, 1): 2})
+    with pytest.raises(SpecError, match=f"no committed offset for {topic}-2, which.*not read {topic}-1") as error:
+        start(group)
+    advised = ast.literal_eval(str(error.value).rpartition("begin=")[2].rstrip("."))
+    assert start(advised) == [(topic, 1, 2), (topic, 2, 0), (topic, 2, 1), (topic, 2, 2)]
+
+
+@pytest.mark.parametrize("added_later", [False, True])
+def test_each_route_has_its_own_start(driven, make_topic, group, added_later):
+    rules = ["earliest", datetime.fromtimestamp(1, UTC), {0: 2}, group, "latest"]
+    begins = {make_topic(): rule for rule in rules}
+    topics = list(begins)
+    for topic in topics:
+        send(driven.properties, topic, 1, at_ms=500)
+        send(driven.properties, topic, 3, at_ms=1500)
+    driven.client.mirror(group.name, {(topics[3], 0): 3})
+    planned = plan(driven, routed({topics[0]: "earliest"})) if added_later else []
+    planned += plan(driven, routed(begins))
+    assert sorted(planned) == sorted((topic, 0, at) for first, topic in enumerate(topics) for at in range(first, 4))
+    send(driven.properties, topics[0], 1)
+    changed = routed(begins | {topics[2]: {0: 0}})
+    notice = f"begin of topic {topics[2]} has no effect"
+    assert notice in driven.begin(changed, "changed").message
+    assert notice in str(*_begin(driven.properties, driven.ledger, changed))
+
+
+def test_topic_created_after_the_takeover(driven, make_topic, group):
+    topic, later = make_topic(), uuid4().hex
+    send(driven.properties, topic, 2)
+    driven.client.mirror(group.name, {(topic, 0): 1})
+    spec = routed({later: group, topic: group})
+    assert plan(driven, spec) == [(topic, 0, 1)]
+    send(driven.properties, make_topic(name=later), 1)
+    assert plan(driven, spec) == [(later, 0, 0)]
+
+
+@pytest.mark.all
+def test_missing_privilege_is_named(bobs):
+    with Kafka(bobs) as client, pytest.raises(NotGranted, match="DESCRIBE on consumer group 'old'"):
+        client._group("old")
