@@ -66,6 +66,7 @@ nav:
       - guides/direct-writes.md
       - guides/participants.md
       - guides/bad-rows.md
+      - guides/drift.md
       - guides/schema-changes.md
       - guides/querying.md
       - guides/extending.md

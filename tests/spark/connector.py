@@ -26,10 +26,10 @@ JARS = CHECKOUT / ".jars" / "connect"
 class Connector:
     """A standalone worker that publishes the changes of tables to topics `PREFIX.SCHEMA.TABLE`, by `source`."""
 
-    def __init__(self, home: Path, kafka: dict[str, str], source: dict[str, str], prefix: str, **settings: str):
+    def __init__(self, home: Path, kafka: dict[str, str], source: dict[str, str] | None, prefix: str, **settings: str):
         self._home, self._prefix = home, prefix
         self._port = _free_port()
-        self._url = f"http://{HOST}:{self._port}/connectors/{prefix}/status"
+        self._url = f"http://{HOST}:{self._port}/connectors" + (f"/{prefix}/status" if source else "")
         home.mkdir(parents=True)
         worker = {
             "bootstrap.servers": kafka["bootstrap.servers"],
@@ -44,10 +44,11 @@ class Connector:
             "topic.prefix": prefix,
             "topic.creation.default.replication.factor": "1",
             "topic.creation.default.partitions": "1",
-            **source,
+            **(source or {}),
             **{name.replace("_", "."): value for name, value in settings.items()},
         }
         files = [_written(home / "worker.properties", worker), _written(home / "connector.properties", connector)]
+        files = files if source else files[:1]
         command = [str(java()), "-Xmx512m", "-cp", f"{JARS}/*", "org.apache.kafka.connect.cli.ConnectStandalone"]
         self._server = Server("connect", [*command, *map(str, files)], home / "connect.log", self.is_running)
 
@@ -56,11 +57,11 @@ class Connector:
         until("the connector runs", self._has_come_up, 180)
 
     @contextmanager
-    def another(self, prefix: str, settings: dict[str, str]) -> Iterator[None]:
+    def another(self, prefix: str, settings: dict[str, str], name: str | None = None) -> Iterator[None]:
         """Run one more connector in this worker."""
-        url = f"http://{HOST}:{self._port}/connectors/{prefix}"
+        url = f"http://{HOST}:{self._port}/connectors/{name or prefix}"
         topics = {"topic.creation.default.replication.factor": "1", "topic.creation.default.partitions": "1"}
-        response = requests.put(f"{url}/config", json={**settings, **topics, "topic.prefix": prefix}, timeout=120)
+        response = requests.put(f"{url}/config", json={**topics, **settings, "topic.prefix": prefix}, timeout=120)
         assert response.ok, response.text
         try:
             yield
@@ -80,6 +81,8 @@ class Connector:
                 status = json.load(answer)
         except (URLError, OSError):
             return False
+        if isinstance(status, list):
+            return True  # The worker was started without a connector.
         return bool(status["tasks"]) and all(task["state"] == "RUNNING" for task in status["tasks"])
 
     def _has_come_up(self) -> bool:

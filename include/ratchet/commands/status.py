@@ -27,7 +27,7 @@ def status(
     name: Annotated[str | None, NAME] = None,
     as_json: Annotated[bool, JSON] = False,
     everything: Annotated[
-        bool, typer.Option("--all", help="Examine every transaction, not a sample; slow on a long history.")
+        bool, typer.Option("--all", help="Examine every transaction and mirrored table; slow on a long history.")
     ] = False,
     last: Annotated[
         int | None,
@@ -74,6 +74,7 @@ def _with_versions(
     conn: Connection, spec: Pipeline, state: Status, listed: int, *, alone: bool, everything: bool
 ) -> Status:
     from ratchet.ledger.transactions import read_line
+    from ratchet.operate.mirrors.report import SECONDS, source_differences
     from ratchet.operate.snapshot import gaps
     from ratchet.operate.snapshot.given_up import with_current_advice
     from ratchet.operate.snapshot.replay_window import SAMPLE, replay_window
@@ -85,7 +86,8 @@ def _with_versions(
     if not state.head:
         return state
     window = replay_window(conn, spec, partial(prompt_offsets, spec) if alone else None, None if everything else SAMPLE)
-    state = replace(state, gaps=gaps.of_spec(conn, spec), replay_window=window)
+    differences = source_differences(conn, spec, partial(prompt_offsets, spec), None if everything else SECONDS)
+    state = replace(state, gaps=gaps.of_spec(conn, spec), replay_window=window, source_differences=differences)
     if state.pending_erasures:
         state = replace(state, pending_erasures=tuple(erasures.pending(conn, spec.name, spec)))
     try:

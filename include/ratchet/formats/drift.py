@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -42,15 +42,20 @@ class _Occurrences:
     """One for each row."""
 
 
+def ignored_by(topic: Topic) -> Callable[[str], bool]:
+    """Return a test of whether `ignored_fields` covers a field."""
+    patterns = (re.escape(each).replace(r"\*", ".*") for each in topic.ignored_fields)
+    matches = re.compile("|".join(patterns), re.DOTALL).fullmatch
+    # A name that is reported as "user-agent" loses its quotes when it is pasted into the list.
+    return lambda name: bool(matches(name) or matches(name.replace('"', "") or name))
+
+
 class DriftDetector:
     """Compares one task's values with the columns of their topic."""
 
     def __init__(self, topic: Topic, *, private: bool):
         self._topic, self._private = topic, private
-        patterns = (re.escape(each).replace(r"\*", ".*") for each in topic.ignored_fields)
-        matches = re.compile("|".join(patterns), re.DOTALL).fullmatch
-        # A name that is reported as "user-agent" loses its quotes when it is pasted into the list.
-        self._is_ignored = lambda name: matches(name) or matches(name.replace('"', "") or name)
+        self._is_ignored = ignored_by(topic)
         self._expected = [column for column in topic.value.written if not self._is_ignored(str(column.source))]
         declared = [*map(str, topic.columns), topic.ignored_fields, private]
         self._declaration = sha256(repr(declared).encode()).hexdigest()[:8]

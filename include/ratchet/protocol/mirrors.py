@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
 from sqlalchemy import Connection, func, select, update
@@ -10,6 +10,7 @@ from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import sightings, slices
+from ratchet.protocol.offsets import sink_starts
 from ratchet.sinks.upsert import Upsert
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic
@@ -34,8 +35,10 @@ def mirrors_of(spec: Pipeline) -> Iterator[tuple[Topic, Upsert]]:
                 yield route.source, sink
 
 
-def read(conn: Connection, pipeline: str, sinks: Collection[str]) -> dict[str, History]:
-    rows = conn.execute(select(sightings).where(sightings.c.pipeline == pipeline, sightings.c.sink.in_(sinks)))
+def read(conn: Connection, pipeline: str, sinks: Collection[str] | None = None) -> dict[str, History]:
+    """Return the histories of these sinks, or of all that the pipeline has had."""
+    query = select(sightings).where(sightings.c.pipeline == pipeline)
+    rows = conn.execute(query if sinks is None else query.where(sightings.c.sink.in_(sinks)))
     return {row.sink: History(from_json(row.signs), row.is_complete) for row in rows}
 
 
@@ -46,9 +49,10 @@ def record_commit(conn: Connection, spec: Pipeline, line: Line, row: Transaction
     if not by_topic:
         return
     new: dict[str, Sightings] = {}
+    starts = sink_starts.for_transaction(conn, spec, row.txid)
     for source, sink in mirrors:
         for topic in by_topic.keys() & source.names if spec.routes else by_topic:
-            add(new.setdefault(sink.name, {}), by_topic[topic])
+            add(new.setdefault(sink.name, {}), _since(starts.get(sink.name, {}), by_topic[topic]))
     stored, values = read(conn, spec.name, list(new)), list[dict[str, object]]()
     for sink in (sink for _, sink in mirrors if new.get(sink.name)):
         signs, is_complete = stored.get(sink.name) or ({}, _starts_with(conn, sink, row.txid))
@@ -71,6 +75,15 @@ def _take_voted(conn: Connection, line: Line, row: Transaction) -> dict[str, Sig
                 add(by_topic.setdefault(line.topics.name(partition), {}), {sign: {partition: committed}})
     conn.execute(update(slices).where(*of_epoch).values(sightings=None))
     return by_topic
+
+
+def _since(starts: Mapping[int, int], signs: Sightings) -> Sightings:
+    """Leave out the signs that occur only before a sink's starting offsets."""
+    return {
+        sign: later
+        for sign, spans in signs.items()
+        if (later := {number: span for number, span in spans.items() if span.last.offset >= starts.get(number, 0)})
+    }
 
 
 def _starts_with(conn: Connection, sink: Upsert, txid: int) -> bool:

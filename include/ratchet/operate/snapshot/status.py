@@ -19,6 +19,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished
 from ratchet.operate.attention import PipelinePosition as Position
 from ratchet.operate.attention import read_positions
+from ratchet.operate.mirrors.difference import SourceDifference
 from ratchet.operate.periods.progress import PeriodProgress, period_progress
 from ratchet.operate.project.mirrors import NewTopics
 from ratchet.operate.snapshot.drift import recent_drift
@@ -210,6 +211,8 @@ class Status:
     """The erasures that have not reached every sink and destination."""
     new_topics: NewTopics | None = None
     """Set by `ratchet status` if the spec has a `topic_pattern`."""
+    source_differences: tuple[SourceDifference, ...] = ()
+    """The mirrored tables that differ from their source. Set by `ratchet status`."""
 
     @property
     def in_progress(self) -> tuple[Standing, ...]:

@@ -43,6 +43,7 @@ def format_status(status: Status) -> list[str]:
         lines.append(f"  TOO MANY RUNS: {excess.message}. {excess.remedy}")
     lines += [f"  WARNING: {status.key_warning}"] if status.key_warning else []
     lines += [f"  {line}" for line in status.new_topics.describe()] if status.new_topics else []
+    lines += [f"  {each}" for each in status.source_differences]
     for drift in status.drift:
         lines += [f"  SCHEMA DRIFT: {line}" for line in (*drift.describe_undeclared(), *drift.describe_vanished())]
     lines += [f"  {line}" for line in (maintenance_warning(status),) if line]

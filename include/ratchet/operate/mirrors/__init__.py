@@ -1,0 +1,1 @@
+"""Finds the mirrored tables that differ from their source, as far as change events show it."""

@@ -1,0 +1,35 @@
+"""A difference between a mirrored table and its source, as `ratchet status` reports it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+
+class DifferenceCause(StrEnum):
+    """Why a table differs from its source."""
+
+    TRUNCATED = "truncated"
+    MISSED_DELETIONS = "missed_deletions"
+    UNAVAILABLE_VALUE = "unavailable_value"
+    SHORTENED_KEY = "shortened_key"
+    ADDED_COLUMN = "added_column"
+    RENAMED_COLUMN = "renamed_column"
+    CHANGED_TYPE = "changed_type"
+    AWAITING_SNAPSHOT = "awaiting_snapshot"
+    NOT_CHECKED = "not_checked"
+
+
+@dataclass(frozen=True)
+class SourceDifference:
+    """One reason why the table of `sink` differs from the source table behind `topic`."""
+
+    sink: str
+    topic: str
+    cause: DifferenceCause
+    problem: str
+    remedy: str
+
+    def __str__(self) -> str:
+        label = "NOT CHECKED" if self.cause is DifferenceCause.NOT_CHECKED else "DIFFERS FROM SOURCE"
+        return f"{label}: sink {self.sink} (topic {self.topic}): {self.problem}. {self.remedy}"

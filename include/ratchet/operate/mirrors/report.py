@@ -1,0 +1,102 @@
+"""Checks all mirrored tables of a pipeline, within a time limit."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from functools import cache
+from itertools import chain
+
+from psycopg.errors import QueryCanceled
+from sqlalchemy import Connection, func, select
+from sqlalchemy.exc import OperationalError, ProgrammingError
+
+from ratchet.ledger.rows import Line
+from ratchet.ledger.topics import number_of
+from ratchet.ledger.transactions import read_line
+from ratchet.operate.mirrors import rows
+from ratchet.operate.mirrors.columns import column_differences
+from ratchet.operate.mirrors.difference import DifferenceCause, SourceDifference
+from ratchet.operate.mirrors.mirror import Mirror
+from ratchet.protocol import mirrors
+from ratchet.protocol.eligibility import Offsets
+from ratchet.protocol.failures import first_line
+from ratchet.protocol.offsets import route_rules
+from ratchet.spec.pipeline import Pipeline
+from ratchet.values.sightings import Point, Sightings, add
+
+SECONDS = 10.0
+"""The default time for scanning a pipeline's tables."""
+_MINIMUM_MILLIS = 200
+"""Small tables are still checked after a large one has used up the time."""
+_TRAILING_OFFSETS = 2
+"""A tombstone and a transaction marker can follow a partition's last event."""
+
+
+def source_differences(
+    conn: Connection, spec: Pipeline, offsets: Offsets | None = None, seconds: float | None = SECONDS
+) -> tuple[SourceDifference, ...]:
+    """Return the differences that committed events show.
+
+    Without `offsets`, a snapshot in several partitions may count as complete only after the next commit.
+    """
+    line = read_line(conn, spec.name) if any(mirrors.mirrors_of(spec)) else None
+    if line is None:
+        return ()
+    deadline = None if seconds is None else time.monotonic() + seconds
+    reloaded, stored = route_rules.own_starts(conn, spec), mirrors.read(conn, spec.name)
+    replaced: Sightings = {}
+    for name in stored.keys() - {sink.name for sink in spec.sinks}:
+        add(replaced, stored[name].signs)
+
+    @cache
+    def log_ends() -> dict[int, int]:
+        return answer.stable if offsets and (answer := offsets(line)) else {}
+
+    def is_read(partition: int, last: Point) -> bool:
+        return last.txid < line.head or 0 < log_ends().get(partition, 0) <= last.offset + 1 + _TRAILING_OFFSETS
+
+    results: list[SourceDifference] = []
+    for mirror in _mirrors(conn, spec, line, stored):
+        is_reloaded = mirror.sink.name in reloaded and mirror.source.begin == "unread"
+        checks = chain(
+            rows.unfinished_reload(mirror, replaced, is_read) if is_reloaded else (),
+            rows.shortened_keys(mirror),
+            rows.truncations(mirror),
+            column_differences(mirror),
+            rows.unavailable_values(mirror),
+            rows.missed_deletions(mirror, is_read),
+        )
+        results += _within(deadline, mirror, checks)
+    return tuple(results)
+
+
+def _mirrors(conn: Connection, spec: Pipeline, line: Line, stored: Mapping[str, mirrors.History]) -> Iterator[Mirror]:
+    for source, sink in mirrors.mirrors_of(spec):
+        signs, is_complete = stored.get(sink.name) or mirrors.History({}, True)
+        own = line.topics.number(source.title)
+        by_topic: dict[int, Sightings] = {} if own is None else {own: {}}
+        for sign, spans in signs.items():
+            for partition, span in spans.items():
+                by_topic.setdefault(number_of(partition), {}).setdefault(sign, {})[partition] = span
+        for number, of_topic in sorted(by_topic.items()):
+            yield Mirror(conn, spec, source, sink, line.topics.names[number], number, of_topic, is_complete)
+
+
+def _within(deadline: float | None, mirror: Mirror, checks: Iterator[SourceDifference]) -> Iterator[SourceDifference]:
+    """Yield the results of a table's checks, and a notice if they cannot be completed."""
+    millis = 0 if deadline is None else max(int((deadline - time.monotonic()) * 1000), _MINIMUM_MILLIS)
+    savepoint = mirror.conn.begin_nested()
+    try:
+        mirror.conn.execute(select(func.set_config("statement_timeout", str(millis), True)))
+        yield from checks
+    except ProgrammingError as error:
+        problem = f"the table cannot be compared with its events: {first_line(error, mirror.spec)}"
+        yield mirror.difference(DifferenceCause.NOT_CHECKED, problem, mirror.migrate)
+    except OperationalError as error:
+        if not isinstance(error.orig, QueryCanceled):
+            raise
+        problem = "the search for rows that differ from the source took too long"
+        yield mirror.difference(DifferenceCause.NOT_CHECKED, problem, f"run `ratchet status {mirror.spec.name} --all`")
+    finally:
+        savepoint.rollback()

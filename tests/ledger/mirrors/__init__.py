@@ -1,0 +1,1 @@
+"""Mirrored tables that differ from their source."""
