@@ -7,7 +7,7 @@ from pydantic import BaseModel
 
 import ratchet
 from ratchet.reference.commands import every_command
-from ratchet.reference.fields import SECTIONS, meanings, shown
+from ratchet.reference.fields import PIPELINE_TASKS, SECTIONS, meanings, shown
 from ratchet.reference.pages import DOCS, PAGES
 
 KINDS = [kind for kinds in SECTIONS.values() for kind in kinds]
@@ -21,6 +21,10 @@ def test_a_file_made_from_the_code_is_what_the_code_says(name):
 def test_the_page_of_the_spec_has_everything_that_specs_are_made_of():
     public = {value for name in ratchet.__all__ if isinstance(value := getattr(ratchet, name), type)}
     assert {kind for kind in public if issubclass(kind, BaseModel)} == set(KINDS)
+
+
+def test_every_pipeline_field_has_one_task():
+    assert sorted(sum(PIPELINE_TASKS.values(), ())) == sorted(shown(ratchet.Pipeline))
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 import inspect
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
@@ -54,21 +54,32 @@ from ratchet.spec.source import DeclaredFormat
 _EXPORTS = [getattr(ratchet, name) for name in ratchet.__all__ if inspect.isclass(getattr(ratchet, name))]
 SECTIONS: Mapping[str, tuple[type[Declaration], ...]] = {
     "The pipeline": (Pipeline,),
-    "Transforms in SQL": (Sql,),
     "Source": (Topic, Route, ConsumerGroup, Limits),
     "Formats": (Json, Avro, Protobuf, MessagePack, Csv, Text, Bytes, CloudEvents, Debezium, KafkaConnect),
+    "Sinks": (Append, Upsert, First, Accumulate),
+    "Transforms in SQL": (Sql,),
     "Scheduling": (Arrivals, Periods),
-    "Sinks": (Append, Upsert, Accumulate, First),
     "Destinations": tuple(export for export in _EXPORTS if issubclass(export, DeclaredDestination)),
     "Gates": (MaxDeadLetters, MaxChange, Condition),
     "Committers": (Committer,),
 }
+PIPELINE_TASKS: Mapping[str, tuple[str, ...]] = {
+    "Read, transform and store": ("name", "source", "transform", "sinks", "routes", "lookups", "committers"),
+    "Schedule runs": ("schedule", "timezone", "runs", "plan", "max_future"),
+    "Backfill and close periods": ("keep_records", "event_time", "close"),
+    "Handle bad data and failures": ("on_bad_row", "gates", "max_failures", "on_halt", "foreign_keys_within"),
+    "Connect to servers": ("kafka", "spark", "ledger", "ledger_owner"),
+    "Configure the DAG": ("description", "tags", "airflow"),
+    "Limit what is stored": ("keep_deltas", "keep_history", "private"),
+    "Tune transactions": ("max_records", "slice_records", "max_in_flight", "timeout_seconds", "lease_seconds"),
+}
+"""Every field of Pipeline under its heading, with the everyday ones first."""
 _HEAD = (
     "# Spec fields",
     "",
     "This page is generated from the source and lists every spec field with its type and default.",
-    "See also [Build a pipeline](../guides/pipelines.md), the [column types](types.md) "
-    "and the [limits on names and sizes](limits.md).",
+    "See also [Build a pipeline](../guides/pipelines.md), the [column types](types.md), "
+    "the [supported combinations](combinations.md) and the [limits on names and sizes](limits.md).",
     "",
     "A spec is a module in the [spec package](../install.md#where-ratchet-looks-for-specs) "
     "that is named after its pipeline and defines `PIPELINE = Pipeline(…)`, or several as `PIPELINES = […]`.",
@@ -110,13 +121,19 @@ _LIMITS = ((Ge, "ge", "at least {}"), (Gt, "gt", "more than {}"), (Le, "le", "at
 
 
 def document() -> str:
-    lines = [*_HEAD]
+    lines = [*_HEAD, "", *table("Part", "Classes")]
+    for heading, kinds in SECTIONS.items():
+        lines.append(row(heading, ", ".join(f"[`{kind.__name__}`](#{kind.__name__.lower()})" for kind in kinds)))
     for heading, kinds in SECTIONS.items():
         lines += ["", f"## {heading}"]
         for kind in kinds:
             description = CLASSES.get(kind) or inspect.getdoc(kind)
             lines += ["", f"### {kind.__name__}", "", *sentences(description), *_positional_note(kind)]
-            lines += ["", *_fields(kind)]
+            if kind is Pipeline:
+                for task, names in PIPELINE_TASKS.items():
+                    lines += ["", f"#### {task}", "", *_fields(kind, names)]
+            else:
+                lines += ["", *_fields(kind, shown(kind))]
     lines += [*_AIRFLOW, "", "### DAG arguments", "", *_passed(DagArguments)]
     lines += ["", "### Task arguments", "", "Put these in `default_args`.", "", *_passed(TaskArguments)]
     lines += ["", "### Unsupported arguments", "", *table("Argument", "Reason or alternative")]
@@ -152,10 +169,11 @@ def _positional_note(kind: type[Declaration]) -> list[str]:
     return [f"Positional arguments: {', '.join(names)}."] if names else []
 
 
-def _fields(kind: type[Declaration]) -> Iterator[str]:
+def _fields(kind: type[Declaration], names: Iterable[str]) -> Iterator[str]:
     descriptions = meanings(kind)
     yield from table("Field", "Type", "Default", "Description")
-    for name, field in shown(kind).items():
+    for name in names:
+        field = kind.model_fields[name]
         yield row(f"`{field.alias or name}`", _type_of(field), _default(field), descriptions[name])
 
 
