@@ -69,6 +69,7 @@ def settings_of(name):
         "routes": {"routes": 1},
         "a second route": {"routes": 2},
         "its own format": {"second.value": Debezium(COLUMNS)},
+        "its own begin": {"second.begin": {0: 5}},
         "the same topic": {"second.name": "a"},
         "the same sink": {"second_sink": name},
         "another reader": {"second.reader": "spark"},
