@@ -64,7 +64,8 @@ SECTIONS: Mapping[str, tuple[type[Declaration], ...]] = {
     "Committers": (Committer,),
 }
 PIPELINE_TASKS: Mapping[str, tuple[str, ...]] = {
-    "Read, transform and store": ("name", "source", "transform", "sinks", "routes", "lookups", "committers"),
+    "Read, transform and store": ("name", "source", "transform", "sinks", "lookups", "committers"),
+    "Mirror a database": ("routes", "topic_pattern"),
     "Schedule runs": ("schedule", "timezone", "runs", "plan", "max_future"),
     "Backfill and close periods": ("keep_records", "event_time", "close"),
     "Handle bad data and failures": ("on_bad_row", "gates", "max_failures", "on_halt", "foreign_keys_within"),

@@ -16,6 +16,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
@@ -105,7 +106,7 @@ def _importable(blocks: list[Block]) -> Iterator[None]:
 def follow(box: Sandbox, blocks: list[Block], query: Query | None = None) -> None:
     """Run the blocks, of which at least one must show a query's output."""
     query, compared = query or partial(output_of, box.url), 0
-    for block, following in zip(blocks, [*blocks[1:], None], strict=True):
+    for block, following in pairwise([*blocks, None]):
         if block.is_spec:
             box.deploy(block.spec())
         elif block.language == "json":
