@@ -54,6 +54,8 @@ nav:
       - guides/formats.md
       - guides/debezium.md
       - guides/mirror.md
+      - guides/starting-offsets.md
+      - guides/kafka-connect.md
       - Destinations:
           - guides/destinations.md
           - guides/destinations/postgresql.md
