@@ -186,7 +186,7 @@ def test_scalar_keys_never_replace_another_field(source):
     source.publish([("a", {"user": "a"})] * 2, "log")
     source.init()
     assert source.tables() == {
-        "shop.tied": [{"key": "1", "a": 1, "b": 1}, {"key": "2", "a": 5, "b": 2}],
+        "shop.tied": [{"key": 1, "a": 1, "b": 1}, {"key": 2, "a": 5, "b": 2}],
         "shop.text": [{"code": "7", "n": 0}, {"code": "x 7", "n": 1}],
         "shop.quoted": [{"code": "a"}],
         "shop.other": [{"key_2": "k", "key": 2}],
@@ -209,6 +209,7 @@ def test_a_chosen_key_must_be_the_scalar_key(source):
         (lambda _: [("Struct{no=1}", {"no": 1})], "key.converter"),
         (lambda source: source.events(style="marker", key=lambda _: None), "message.key.columns"),
         (lambda source: source.events(key=lambda _: b"\0\0\0\0\1\2"), "--registry"),
+        (lambda source: source.events(key=lambda _: b"\0\0\0\0\1\0\x08\1"), "by hand"),
         (lambda _: [(None, change(None, "t"))], "No sampled change event has a row"),
         (lambda _: [(None, {"database": "d", "type": "insert", "data": {"no": 1}})], "Maxwell"),
     ],
@@ -276,6 +277,34 @@ def test_similar_table_names(source):
     (note,) = [line for line in source.init().stderr.splitlines() if "publish.via.partition.root" in line]
     assert "m_2025" in note and "m_2026" in note and "api" not in note
     assert source.tables() == {f"shop.{name}": TABLE for name in names}
+
+
+def test_the_newest_schema_can_be_in_any_partition(source, make_topic):
+    topic = make_topic(3, f"{source.prefix}.t")
+    for partition, (name, timestamp) in enumerate([("a", 1), ("b", 3), ("c", 2)]):
+        value = source.encode("json", change_schema(struct(no=INT, **{name: INT})), change({"no": 1, name: 7}))
+        at = int(datetime.now(UTC).timestamp() + 60 * timestamp) * 1000
+        source.producer.send(topic, json.dumps(value).encode(), b"1", partition=partition, timestamp_ms=at).get(60)
+    source.init()
+    assert load_pipeline("shop").sinks[0].columns == "b int"
+
+
+def test_flattened_documents_keep_every_field(source):
+    documents = [{"_id": "x", "id": "own"}, {"_id": "y", "city": "Oslo"}]
+    rows = [each | {"__deleted": "false"} for each in documents]
+    source.publish(({"id": row["_id"]}, source.encode("json", struct(**dict.fromkeys(row, TEXT)), row)) for row in rows)
+    source.init()
+    assert [(row["id"], row["city"]) for row in source.table()] == [("own", None), (None, "Oslo")]
+
+
+def test_json_schema_envelopes_are_mirrored_without_the_registry(source):
+    row = {"type": "object", "properties": {"no": {"type": "integer"}}}
+    schema = {"type": "object", "properties": {"op": {"type": "string"}, "source": row, "before": row, "after": row}}
+    source.registry.answers = [answer(schema, id=1, version=1, schemaType="JSON")]
+    source.publish((framed(1, None, {"no": n}), framed(1, None, change({"no": n}, op))) for op, n, _ in CHANGES)
+    assert "omit --registry" in source.init("--registry", "r", code=3).stderr
+    source.init()
+    assert source.table() == [{"no": 1}]
 
 
 def test_first_sink(source):

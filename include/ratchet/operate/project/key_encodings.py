@@ -29,6 +29,7 @@ _BINARY = (
     "Otherwise declare Topic(key=…) by hand."
 )
 _HEADER_BYTES = 5
+_BIG_ENDIAN = {"unwrap": ["big_endian"]}
 
 
 @dataclass(frozen=True)
@@ -61,6 +62,9 @@ def parse_keys(sample: Sample, choices: Choices, rows: Mapping[int, Record]) -> 
         except RatchetError as error:
             problem = f"The Kafka keys could not be read: {error}"
     usable = [replace(each, repeated=_repeated(each, rows)) for each in encodings if 2 * len(each.records) > len(raw)]
+    if any(len(key) > _HEADER_BYTES and not key[0] and any(key[1:_HEADER_BYTES]) for key in raw.values()):
+        # A short Avro or Protobuf key with its schema id can have the length of a long.
+        usable = [each for each in usable if each.repeated or each.arguments != _BIG_ENDIAN]
     preferred = (each for each in usable if each.is_structured or each.repeated)
     return next(preferred, usable[0] if usable else Keys(problem=problem))
 
@@ -89,7 +93,7 @@ def _encodings(raw: Mapping[int, bytes]) -> Iterator[Keys]:
     yield Keys(scalars)
     if {len(key) for key in raw.values()} in ({2}, {4}, {8}):
         numbers = {n: Record(int.from_bytes(key, "big", signed=True), UNKNOWN) for n, key in raw.items()}
-        yield Keys(numbers, "Text", {"unwrap": ["big_endian"]})
+        yield Keys(numbers, "Text", _BIG_ENDIAN)
 
 
 def _json(raw: Mapping[int, bytes]) -> dict[int, Record]:

@@ -81,7 +81,7 @@ def suggest_value(
         # A deleted row may have fillers in place of its values, so they decide only the types of its own fields.
         fields = field_types([row for row in rows if not row.deleted or row.schema is not UNKNOWN])
         fields |= {path: each for path, each in field_types(rows).items() if path not in fields}
-        if shape.deletions and (newest := rows[-1].schema.fields):
+        if shape.deletions and not shape.has_documents and (newest := rows[-1].schema.fields):
             dropped = [name for (name,) in fields if name not in newest and name not in rows[-1].payload]
             added = [name for name in newest if any(name not in (row.schema.fields or row.payload) for row in rows)]
             notes += _history_notes(dropped, added)

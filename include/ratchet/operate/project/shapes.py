@@ -39,6 +39,11 @@ class Shape:
     is_connect: bool = False
     """Whether the values evidently come from Kafka Connect."""
 
+    @property
+    def has_documents(self) -> bool:
+        """Whether the rows look like MongoDB's, which each have their own schema, and whose key calls `_id` "id"."""
+        return "_id" not in self.keys.repeated and any("_id" in row.payload for row in self.rows)
+
 
 def classify(sample: Sample, choices: Choices, records: Sequence[tuple[int, Record]]) -> Shape:
     """Classify a topic by its parsed values, each with its record number, within the user's choices."""

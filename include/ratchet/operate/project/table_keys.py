@@ -64,7 +64,7 @@ def _columns(shape: Shape, declared: Sequence[Column]) -> tuple[list[Column], li
             if shared
             else "The Kafka key has its own column, because the sample does not show which field it is."
         )
-    elif shape.is_connect:
+    elif shape.is_connect and not shape.has_documents:
         shared = {name for each in records if each.payload.__class__ is dict for name in each.payload}
     records = [each for each in records if each.payload.__class__ is dict]
     fields = field_types(records, flatten=True)
