@@ -1,6 +1,7 @@
 """Pipelines that start from a consumer group, and routes with different starting positions."""
 
 import ast
+import json
 import subprocess
 from datetime import UTC, datetime
 from functools import partial
@@ -10,6 +11,7 @@ import pytest
 from kafka import TopicPartition
 
 from ratchet import Append, ConsumerGroup, Json, Pipeline, Route, Topic
+from ratchet.commands.preview import preview
 from ratchet.errors import NotGranted, SpecError
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.doctor.topics import _begin
@@ -135,6 +137,21 @@ def test_each_route_has_its_own_start(driven, make_topic, group, added_later):
     notice = f"begin of topic {topics[2]} has no effect"
     assert notice in driven.begin(changed, "changed").message
     assert notice in str(*_begin(driven.properties, driven.ledger, changed))
+
+
+def test_preview_starts_at_the_group(driven, make_topic, group, monkeypatch, capsys):
+    topic = make_topic()
+    send(driven.properties, topic, 3)
+    driven.client.mirror(group.name, {(topic, 0): 1})
+    spec = routed({topic: group})
+    migrate(driven.ledger.url, [spec])
+    monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: spec)
+    monkeypatch.setenv("RATCHET_LEDGER", driven.ledger.url)
+    monkeypatch.setenv("RATCHET_KAFKA", driven.properties["bootstrap.servers"])
+    monkeypatch.delenv("RATCHET_SPARK", raising=False)
+    capsys.readouterr()
+    preview("p", as_json=True)
+    assert [row["a"] for row in json.loads(capsys.readouterr().out)["sinks"]["t0"]] == [1, 2]
 
 
 def test_topic_created_after_the_takeover(driven, make_topic, group):
