@@ -1,6 +1,7 @@
 """Every kind of correction through Airflow and the CLI, while the broker does not answer."""
 
 import json
+import re
 from contextlib import contextmanager
 
 import psutil
@@ -34,6 +35,10 @@ def test_corrections_during_an_outage(deployed, servers):
         pipeline.multiply(2)
         preview = command("replay", "--from-time 2025-03 --dry-run")
         assert "v_sum 5 → 10" in preview and "whether Kafka" not in preview
+        run = pipeline.trigger(replay_from="2025-03", preview=True)
+        assert pipeline.ended(run, 400) == "success"
+        assert re.search(r"Transaction 1: offline_rows: [^;]* changed", pipeline.run(run)["note"])
+        assert "v_sum 5" in pipeline.last_log(run, "begin") and not pipeline.replay_counts()
 
         pipeline.start_backfill(pipeline.midnight(DAYS[0]), pipeline.midnight(DAYS[0]), reprocess="completed")
         note = pipeline.watch_backfill(DAYS[:1], 2, "failed")[DAYS[0]]["note"]

@@ -135,6 +135,9 @@ def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None
     with runner.ledger.snapshot() as conn:
         lines = preview(conn, spec, request)
     if is_preview(context, spec):
+        from ratchet.airflow.preview import describe_changes
+
+        lines += describe_changes(runner.ledger, spec, request.txids)
         summarize(context, runner.ledger, spec, ["Preview only; nothing was replayed.", *lines])
         raise AirflowSkipException("this run is a preview")
     for line in lines:
