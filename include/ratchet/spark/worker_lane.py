@@ -14,6 +14,7 @@ from pyspark.sql.types import StringType, StructField, StructType
 
 from ratchet.errors import OtherCode
 from ratchet.ledger.work import SinkVote, SliceWork, Tag
+from ratchet.logs import get_logger
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.sinks.writer import Into, Writer, Written, vote_for
@@ -24,13 +25,14 @@ from ratchet.spark.tasks import is_connect
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.transforms.printed import Printed, shortened
 from ratchet.transforms.routing import transform_of
 from ratchet.transforms.screen import Screen
 from ratchet.transforms.tables import letters, records
 
-_REPORT = StructType([StructField("written", StringType()), StructField("tally", StringType())])
+_REPORT = StructType([StructField(name, StringType()) for name in ("written", "tally", "printed")])
 """Spark Connect would send a DDL string to the server for parsing."""
-_ARROW = pa.schema([("written", pa.string()), ("tally", pa.string())])
+_ARROW = pa.schema([(name, pa.string()) for name in _REPORT.names])
 
 
 @dataclass(frozen=True)
@@ -62,7 +64,10 @@ class WriteTask:
                 f"{self.spec.name}: this worker has code hash {self.spec.job_hash}, but the driver has "
                 f"{self.job_hash}. Install the same version on every machine in the cluster."
             )
-        transform = transform_of(self.spec, self.intake.topics, self.intake.servers.endpoints, self.intake.sink_starts)
+        printed = Printed()
+        transform = transform_of(
+            self.spec, self.intake.topics, self.intake.servers.endpoints, self.intake.sink_starts, printed
+        )
         sinks = sinks_of(self.spec)
         by_name = {sink.name: sink for sink in sinks}
         # Replays come in quick succession, and a new session costs PostgreSQL more than a small one's rows.
@@ -76,7 +81,7 @@ class WriteTask:
                     writer.write(by_name[DEAD_LETTERS], letters(opened.dead))
             results = writer.finish()
         written = {name: astuple(result) for name, result in results.items() if result.rows}
-        cells = [[json.dumps(written)], [tally.to_json()]]
+        cells = [[json.dumps(written)], [tally.to_json()], [printed.text]]
         yield pa.RecordBatch.from_arrays(
             [pa.array(cell, kind) for cell, kind in zip(cells, _ARROW.types, strict=True)], schema=_ARROW
         )
@@ -125,6 +130,8 @@ def run(source: DataFrame, task: WriteTask) -> tuple[dict[str, SinkVote], Tally]
     job = source.mapInArrow(checked(task, task.spec), _REPORT)
     # With Spark Connect, `collect` takes another round trip to read a setting.
     reports = job.toArrow().to_pylist() if is_connect(job.sparkSession) else job.collect()
+    if printed := "".join(r["printed"] for r in reports).rstrip():
+        get_logger().info(f"The transform printed:\n{shortened(printed)}")
     writes = [json.loads(r["written"]) for r in reports]
     votes: dict[str, SinkVote] = {}
     for sink in sinks_of(task.spec):

@@ -91,11 +91,14 @@ def run(
         check_own(sink_of(spec, name), table, ranges)
     rows = {sink.name: _rows(made[sink.name]) if sink.name in made else [] for sink in sinks_of(spec)}
     *declared, _ = all_sinks_of(spec)
+    empty: dict[str, list[Row]] = {}
     for totals in totals_of(spec):
         if totals.parent.name in made and (kept := _merged(totals.parent, made[totals.parent.name])).num_rows:
             made[totals.name] = kept
+        elif not totals.key:
+            empty[totals.name] = [{name: 0 if name == totals.count else None for name in totals.measures}]
     return Result(
-        {sink.name: _seen(sink, made[sink.name]) if sink.name in made else [] for sink in declared},
+        {sink.name: _seen(sink, made[sink.name]) if sink.name in made else [] for sink in declared} | empty,
         {row["_offset"]: row["error"] for row in rows[DEAD_LETTERS]},
         rows,
         tuple(each for each in tally.drift if each.has_findings),

@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import SinkOffsets
 from ratchet.spec.pipeline import Pipeline
+from ratchet.transforms.printed import Printed
 from ratchet.transforms.tables import TableTransform
 from ratchet.values.endpoint import Endpoint
 
@@ -18,12 +19,16 @@ _Rows = TypeVar("_Rows", pa.Table, pa.RecordBatch)
 
 
 def transform_of(
-    spec: Pipeline, topics: Topics, endpoints: Mapping[str, Endpoint], starts: SinkOffsets
+    spec: Pipeline,
+    topics: Topics,
+    endpoints: Mapping[str, Endpoint],
+    starts: SinkOffsets,
+    printed: Printed | None = None,
 ) -> Callable[[pa.Table], dict[str, pa.Table]]:
     """Return the pipeline's Arrow transform. With routes, each batch must have records of exactly one topic."""
     if not spec.routes:
-        return TableTransform(spec, endpoints)
-    transforms = {branch.source.title: TableTransform(branch, endpoints) for branch in spec.branches}
+        return TableTransform(spec, endpoints, printed)
+    transforms = {branch.source.title: TableTransform(branch, endpoints, printed) for branch in spec.branches}
 
     def transform(records: pa.Table) -> dict[str, pa.Table]:
         outputs = transforms[topics.name(records["_partition"][0].as_py())](records)

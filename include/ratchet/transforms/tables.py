@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import nullcontext
 from datetime import datetime
 
 import pyarrow as pa
@@ -15,6 +16,7 @@ from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import NAMED, WIDER
 from ratchet.transforms.lookups import provided, reason_masker
+from ratchet.transforms.printed import Printed
 from ratchet.transforms.result import (
     ESCAPED_NUL,
     GIVEN_UP,
@@ -39,7 +41,8 @@ class TableTransform:
     The result for a record must not depend on which others are beside it: where batches end is nobody's promise.
     """
 
-    def __init__(self, spec: Pipeline, endpoints: Mapping[str, Endpoint] | None = None):
+    def __init__(self, spec: Pipeline, endpoints: Mapping[str, Endpoint] | None = None, printed: Printed | None = None):
+        self._copying = printed.copying if printed and not spec.private else nullcontext
         self._spec, self._endpoints = spec, endpoints or {}
         self._sinks = sinks_of(spec)
         self._function = spec.load_transform()
@@ -54,7 +57,7 @@ class TableTransform:
             result: dict[str, pa.Table] = {sink.name: records for sink in spec.sinks}
         else:
             try:
-                with provided(spec, self._endpoints):
+                with provided(spec, self._endpoints), self._copying():
                     returned = self._function(records)
                     mask = reason_masker()
             except Exception as error:
