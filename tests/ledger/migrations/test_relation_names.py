@@ -63,6 +63,7 @@ def test_index_with_the_name_of_another_index(postgres):
         assert names == {"public.log_txid", "public.log_by_txid", "public.log_by_id"}
 
 
+@pytest.mark.all
 def test_relations_of_the_user_keep_their_names(postgres):
     setup = "create table api_key (); create table mine (a int constraint mine_key unique)"
     with Sandbox(pipeline(keyed("api")), postgres.ledger_url, setup=setup) as box:
@@ -73,6 +74,7 @@ def test_relations_of_the_user_keep_their_names(postgres):
         check(box)
 
 
+@pytest.mark.all
 def test_names_that_differ_only_in_the_dot(postgres):
     gate = Condition("both", """(select v from "a.b_c") = (select v from "a_b.c")""")
     with Sandbox(pipeline(keyed("a.b_c"), keyed("a_b.c"), gates=[gate]), postgres.ledger_url) as box:

@@ -80,6 +80,7 @@ def test_verify_finds_values_that_the_old_type_cannot_hold(sandbox):
     assert set(box.verify()) == expected
 
 
+@pytest.mark.all
 def test_fingerprints_of_earlier_releases_are_unchanged(sandbox):
     box = sandbox(pipeline(NARROW))
     box.commit(OLD)
@@ -94,6 +95,7 @@ def test_fingerprints_of_earlier_releases_are_unchanged(sandbox):
     assert read() == before
 
 
+@pytest.mark.all
 def test_destinations_get_the_commits_from_before_the_migration(sandbox):
     endpoints = {"other": Endpoint("")}
     box = sandbox(pipeline(NARROW, copied=True), deliver=True, endpoints=endpoints)
@@ -132,6 +134,7 @@ def test_change_events_with_the_old_types_are_replayed(sandbox, has_schema):
     assert box.query("select n, f, a from latest") == [event["after"]] and box.verify() == []
 
 
+@pytest.mark.all
 def test_compared_columns_keep_their_meaning(sandbox):
     def ordered(key, order):
         sink = Upsert("latest", key=f"n {key}", columns=f"f {order}", order="f")
