@@ -1,4 +1,4 @@
-"""The Transactions page in a real Chromium: what it shows, dark and light, wide and narrow, by keyboard alone."""
+"""The Pipelines page in a real Chromium: what it shows, dark and light, wide and narrow, by keyboard alone."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The moves of the Transactions page in a real Chromium, by its buttons and by keyboard alone, and commands to copy."""
+"""The moves of the Pipelines page in a real Chromium, by its buttons and by keyboard alone, and commands to copy."""
 
 from __future__ import annotations
 

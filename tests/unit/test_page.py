@@ -1,4 +1,4 @@
-"""The Transactions page that is shipped is built from the source beside it."""
+"""The Pipelines page that is shipped is built from the source beside it."""
 
 from __future__ import annotations
 

@@ -6,6 +6,7 @@ import { DriftNotice } from "./drift";
 import { capitalize, counted, number, timestamp } from "./format";
 import { Gaps } from "./gaps";
 import { to, toRecord } from "./hooks";
+import { stalledSince } from "./periods";
 import { givenUpCounts, revisionCounts } from "./status";
 
 const Field = ({ name, children }: { name: string; children: ReactNode }) => <><dt>{name}</dt><dd>{children}</dd></>;
@@ -82,6 +83,7 @@ export function PauseNotice({ name, pause }: { name: string; pause: Pause }) {
 export function Alerts({ pipeline }: { pipeline: Pipeline }) {
   const name = pipeline.pipeline;
   const halted = pipeline.unfinished.find((each) => each.txid === pipeline.halt && !each.revision);
+  const stalled = stalledSince(pipeline);
   const otherCode = new Map<string, number[]>();
   for (const { txid, code, asked_code } of pipeline.otherwise) {
     const versions = `${code} instead of the requested ${asked_code}`;
@@ -96,6 +98,7 @@ export function Alerts({ pipeline }: { pipeline: Pipeline }) {
       {pipeline.pause && <PauseNotice name={name} pause={pipeline.pause} />}
       {!pipeline.has_tables && <Notice>The sink tables do not exist. Create them with <Command line={`ratchet migrate ${name}`} /></Notice>}
       {pipeline.unattended && <Notice>Maintenance has {pipeline.maintained_at ? `not run since ${timestamp(pipeline.maintained_at)}` : "never run"}, so interrupted work waits for the next DAG run. Check whether the maintenance DAG is paused.</Notice>}
+      {stalled && <Notice>Closing periods has been stalled since {stalled}. Check that the pipeline commits and delivers, and that the DAG ratchet-periods is unpaused and succeeds.</Notice>}
       {pipeline.replays > 0 && <Notice>{revisionCounts(pipeline.replays, pipeline.releases)} queued.</Notice>}
       {[...otherCode].map(([versions, txids]) => <Notice key={versions}>Reprocessing used code version {versions}. If that version is older, repeat the request. Transactions: {txids.join(", ")}.</Notice>)}
       {pipeline.next_source && <Notice>Repartitioning takes effect once all earlier offsets are planned. Remaining: {pipeline.next_source.left.map((range) => `${range.topic}-${range.partition} from ${number(range.from_offset)} to ${number(range.until_offset)}`).join(", ") || "none"}.</Notice>}

@@ -38,6 +38,7 @@ export interface Drift {
   undeclared: { field: string; rows: number; column: string | null }[];
   vanished: { field: string; rows: number; column: string }[];
 }
+export interface Periods { closed_until: string | null; closing_until: string | null; due_at: string | null; timezone: string }
 export interface Pipeline {
   pipeline: string; at: string; topic: string; topics: string[]; left_topics: string[]; head: number; last_txid: number; in_flight: number; compacted: number;
   committed_at: string | null;
@@ -47,7 +48,7 @@ export interface Pipeline {
   pause: Pause | null; destinations: Destination[]; committers: CommitterCall[];
   timezone: string; event_time: string | null; pending_erasures: { message: string; needs_operator: boolean }[]; given_up_replays: GivenUp[]; drift: Drift[];
   dead_letters: { count: number; is_all: boolean; last_txid: number } | null;
-  gaps: Gap[];
+  gaps: Gap[]; periods: Periods | null;
   otherwise: { txid: number; asked_code: string | null; code: string }[];
   next_source: { left: Omit<Range, "source">[] } | null;
 }

@@ -66,10 +66,10 @@ export const CodeVersion = ({ code, stale }: { code: string; stale?: boolean }) 
 
 export const Messages = ({ lines }: { lines: string[] }) => <ul>{lines.map((line) => <li key={line}><Message text={line} /></li>)}</ul>;
 
-export function Stats({ items }: { items: [string, ReactNode][] }) {
+export function Stats({ items }: { items: ([string, ReactNode] | null)[] }) {
   return (
     <dl className="stats">
-      {items.map(([name, value]) => (
+      {items.filter((item) => item !== null).map(([name, value]) => (
         <div key={name}>
           <dt>{name}</dt>
           <dd>{value}</dd>

@@ -15,7 +15,7 @@ function Page() {
   const main = useRef<HTMLElement>(null);
   const path = parts.join("/");
   useEffect(() => {
-    document.title = name ? `${name} – Transactions` : "Pipelines";
+    document.title = name ? `${name} – Pipelines` : "Pipelines";
     scrollTo(0, 0);
     if (path) main.current?.focus({ preventScroll: true });
   }, [path, name]);

@@ -6,6 +6,7 @@ import { DurationChart, LagChart, ThroughputChart } from "./charts";
 import { Badge, CodeVersion, Command, QueryStatus, Run, StateBadge, Stats, Table, Times } from "./components";
 import { between, capitalize, counted, named, number, revisionType, rowCounts, seconds, spans, timestamp } from "./format";
 import { to, useQuery } from "./hooks";
+import { ClosedUntil } from "./periods";
 import { ReplayForm, TrackedReplays } from "./replay";
 import { Corrections } from "./replay-window";
 import { StaleResults, isStale, useStaleness } from "./staleness";
@@ -37,6 +38,7 @@ export function PipelinePage({ name }: { name: string }) {
         ["Retention", <Retention lag={lag} now={pipeline.at} />],
         ["In progress", <InProgress pipeline={pipeline} />],
         ["Last commit", <LastCommit pipeline={pipeline} />],
+        pipeline.periods && ["Closed until", <ClosedUntil periods={pipeline.periods} />],
         [pipeline.topics.length > 1 ? "Topics" : "Topic", pipeline.topic],
       ]} />
       <Alerts pipeline={pipeline} />

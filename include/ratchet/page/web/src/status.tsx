@@ -3,6 +3,7 @@ import type { Lag, Pipeline, Unfinished } from "./api";
 import { Badge } from "./components";
 import { ago, between, counted, number, rate, seconds } from "./format";
 import { to } from "./hooks";
+import { stalledSince } from "./periods";
 
 /** A destination may take this long to receive a commit before its pipeline is shown as delayed. */
 const DELIVERY_SECONDS = 60;
@@ -25,6 +26,7 @@ function statusOf(pipeline: Pipeline): [kind: (typeof SEVERITIES)[number], label
   const lagging = attached.find((each) => (between(each.waits_since, pipeline.at) ?? 0) > DELIVERY_SECONDS);
   if (lagging) return ["warning", "Delayed", `${lagging.destination} is lagging`];
   if (pipeline.unattended) return ["warning", "Warning", "Maintenance is not running"];
+  if (stalledSince(pipeline)) return ["warning", "Delayed", "Closing periods is overdue"];
   const first = pipeline.unfinished.find((each) => each.revision === 0);
   if (first?.waits === "turn") return ["warning", "Waiting", `For transaction ${first.before}`];
   if (first?.claim_ended) return ["warning", "Waiting", "For the next DAG run"];
