@@ -33,7 +33,7 @@ def sale(number: int, hour: float) -> dict:
 
 
 def span(start: int | None, end: int) -> dict:
-    return {"from": start and at(start).isoformat(), "until": at(end).isoformat()}
+    return {"from": None if start is None else at(start).isoformat(), "until": at(end).isoformat()}
 
 
 class Shop(Sandbox):
