@@ -72,7 +72,8 @@ def test_guide(rig, tmp_path, source, closed_first):
     assert close() == MIDNIGHT
     assert output_of(url, totals.text) == after.table()
     assert status(rig.ledger, "payments").dead_letters is None and faults(rig, spec) == []
-    assert query(url, "select count(*) from ratchet.period_events where kind <> 'close'") == [(int(closed_first),)]
+    restated = output_of(url, "select from_time::date from ratchet.period_events where kind <> 'close' order by 1")
+    assert restated[1:] == ([["2025-11-30"], ["2026-03-02"]] if closed_first else [])
 
 
 @pytest.mark.parametrize("reader", ["columnar", "spark"])
