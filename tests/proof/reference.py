@@ -9,7 +9,7 @@ from datetime import timedelta
 from functools import cache
 from typing import Any, cast
 
-from ratchet import Accumulate, Append, Json, Pipeline, Topic, Upsert
+from ratchet import Accumulate, Append, First, Json, Pipeline, Topic, Upsert
 from ratchet.sinks.port import Sink
 from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.pipeline import DEAD_LETTERS
@@ -71,7 +71,7 @@ def transform(version: object, partition: int, offset: int) -> Made:
 
 def staged_rows(spec: Pipeline, positions: Iterable[tuple[int, int]], make: Make) -> Made:
     """The rows that a slice stages for each sink of the spec and for the dead letters."""
-    kinds = {sink.name: sink for sink in spec.sinks}
+    kinds = {sink.name: sink for sink in spec.sinks if not sink.derived_from}
     staged: Made = {name: [] for name in (*kinds, DEAD_LETTERS)}
     for partition, offset in positions:
         place = {"_partition": partition, "_offset": offset}
@@ -102,9 +102,10 @@ class Fold:
             for sink, rows in make(partition, offset).items():
                 self._deltas[sink][txid] += [{**row, **place} for row in rows]
 
-    def release(self, spec: Pipeline, txid: int, make: Make) -> None:
+    def release(self, spec: Pipeline, txid: int, make: Make, errors: str = "") -> None:
         """A transaction's dead letters give way to what they give now; the rest of its delta stays."""
-        letters, self._deltas[DEAD_LETTERS][txid] = self._deltas[DEAD_LETTERS][txid], []
+        letters = [row for row in self._deltas[DEAD_LETTERS][txid] if errors in row["error"]]
+        self._deltas[DEAD_LETTERS][txid] = [row for row in self._deltas[DEAD_LETTERS][txid] if row not in letters]
         before = {sink: of.pop(txid, []) for sink, of in self._deltas.items()}
         self.put(spec, txid, [(row["_partition"], row["_offset"]) for row in letters], make)
         for sink, rows in before.items():
@@ -119,11 +120,14 @@ class Fold:
 
         A row that was written before its sink had a column has null there.
         """
-        folded = {sink.name: self._shown(sink) for sink in sinks}
+        named = {sink.name: sink for sink in sinks}
+        folded = {name: self._shown(sink, named[sink.derived_from or name]) for name, sink in named.items()}
         return {**folded, DEAD_LETTERS: sorted(_dead_letters(self._of(DEAD_LETTERS)), key=repr)}
 
-    def _shown(self, sink: DeclaredSink) -> list[tuple]:
-        rows = _FOLDS[type(sink)](sink, self._of(sink.name))
+    def _shown(self, sink: DeclaredSink, written: DeclaredSink) -> list[tuple]:
+        rows = _FOLDS[type(written)](written, self._of(written.name))
+        # Totals have no row before the first commit.
+        rows = _totals(sink, rows) if sink.derived_from and self._deltas[written.name] else rows
         return sorted((tuple(row.get(name) for name in shown(sink)) for row in rows), key=repr)
 
     def _of(self, sink: str) -> list[dict]:
@@ -132,6 +136,8 @@ class Fold:
 
 def shown(sink: DeclaredSink) -> list[str]:
     """The columns that readers see of a sink."""
+    if sink.derived_from:
+        return [*(column.name for column in sink.columns_of("key")), *sink.measures]
     return [column.name for column in cast(Sink, sink).working.target.columns]
 
 
@@ -146,6 +152,21 @@ def _accumulated(sink: Accumulate, deltas: list[dict]) -> Iterable[dict]:
         of[tuple(row[key] for key in sink.key_names)].append(row)
     for rows in of.values():
         yield {**rows[-1], **{measure: whole(sink, measure, rows) for measure in sink.measures}}
+
+
+def _totals(sink: Accumulate, parent: Iterable[dict]) -> Iterable[dict]:
+    """Group the parent's rows as SQL does, which gives one row without a key."""
+    keys = [column.name for column in sink.columns_of("key")]
+    groups: dict[tuple, list[dict]] = {} if keys else {(): []}
+    for row in parent:
+        groups.setdefault(tuple(row[key] for key in keys), []).append({"a_sum": row["a"]})
+    for key, rows in groups.items():
+        yield dict(zip(keys, key, strict=True), a_sum=whole(sink, "a_sum", rows), n=len(rows))
+
+
+def _first(sink: First, deltas: list[dict]) -> Iterable[dict]:
+    newest_first = sorted(deltas, key=lambda row: (row["_txid"], row["_offset"], row["_partition"]), reverse=True)
+    return {tuple(row[name] for name in sink.key_names): row for row in newest_first}.values()
 
 
 def whole(sink: Accumulate, measure: str, rows: list[dict]) -> int | None:
@@ -178,4 +199,5 @@ _FOLDS: dict[type, Callable[[Any, list[dict]], Iterable[dict]]] = {
     Append: _every,
     Accumulate: _accumulated,
     Upsert: _last,
+    First: _first,
 }

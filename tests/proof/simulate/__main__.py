@@ -17,6 +17,7 @@ import threading
 import time
 import traceback
 from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -35,6 +36,7 @@ from ratchet.dev.stack.server import die_with_parent
 from ratchet.sinks import hidden
 from tests.proof.simulate.kept_machine import KeptMachine, keeps_records
 from tests.proof.simulate.machine import Machine
+from tests.proof.simulate.option_machine import machine_with_options
 from tests.proof.simulate.schedule import Theatre
 from tests.proof.simulate.statements import hooked
 
@@ -57,7 +59,7 @@ def main() -> None:
             _stand_back([os.getpid(), *stack.pids().values()])
         many = f"{said.seconds} s of schedules" if said.seconds else f"{said.schedules:,} schedules"
         print(f"{many}, seed {said.seed}, {said.jobs} at once", flush=True)
-        lots = Lots(said.schedules, said.seed, said.seconds, said.jobs, said.kept)
+        lots = Lots(said.schedules, said.seed, said.seconds, said.jobs, said.only)
         failed = simulate(stack, lots, said.jobs, not said.unshrunk)
     shutil.rmtree(home, ignore_errors=True)
     if failed:
@@ -68,8 +70,10 @@ def main() -> None:
 class Lots:
     """What is still to be done, so many schedules or as many as so many seconds allow; and what was counted so far."""
 
-    def __init__(self, schedules: int, seed: int, seconds: int | None, jobs: int, only_kept: bool = False):
-        self._only_kept = only_kept
+    def __init__(
+        self, schedules: int, seed: int, seconds: int | None, jobs: int, only: Callable[[int], object] | None = None
+    ):
+        self._only = only
         self._left, self._seed, self._lock = schedules, seed, threading.Lock()
         self.counted: Counter[str] = Counter()
         # One alone does whole lots: so a lot that has failed comes again as it was.
@@ -82,7 +86,7 @@ class Lots:
             size = SMALL_LOT if self._deadline is not None else min(LOT, max(self._least, self._left // 4), self._left)
             if not size or (self._deadline is not None and time.monotonic() > self._deadline):
                 return None
-            while self._only_kept and not keeps_records(self._seed):
+            while self._only and not self._only(self._seed):
                 self._seed += 1
             lot = self._seed, size
             self._seed, self._left = self._seed + 1, self._left - size
@@ -173,9 +177,8 @@ def _job(url: str, shrink: bool) -> None:
                 suppress_health_check=list(HealthCheck),
             )
             try:
-                run_state_machine_as_test(
-                    seed(number)(KeptMachine if keeps_records(number) else Machine), settings=chosen
-                )
+                machine = machine_with_options(number) or (KeptMachine if keeps_records(number) else Machine)
+                run_state_machine_as_test(seed(number)(machine), settings=chosen)
             except BaseException:
                 print(traceback.format_exc(limit=-3))
                 print(f"again: make simulate SEED={number} SCHEDULES={schedules} JOBS=1", flush=True)
@@ -209,7 +212,9 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument("--seconds", type=int, help="for so long, instead of a number of schedules")
     parser.add_argument("--unshrunk", action="store_true", help="do not look for a shorter story of what failed")
-    parser.add_argument("--kept", action="store_true", help="use only the seeds whose schedules keep records")
+    only = {"action": "store_const", "dest": "only"}
+    parser.add_argument("--kept", const=keeps_records, help="use only the seeds whose schedules keep records", **only)
+    parser.add_argument("--options", const=machine_with_options, help="only those with of, routes or close", **only)
     parser.add_argument("--database", help=argparse.SUPPRESS)
     return parser.parse_args()
 

@@ -19,6 +19,7 @@ from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.transforms.screen import Screen
 from ratchet.values.arrow import arrow_type
 from tests.proof.reference import ROWS, Made, Make
+from tests.proof.simulate.days import rejecting
 
 REFUSAL = "cannot hold the row"
 _LONG = "".join(random.Random(0).choices(string.ascii_letters, k=4_000))
@@ -48,6 +49,7 @@ def defect_of(spec: Pipeline, version: str, partition: int, offset: int) -> Defe
 
 def screened(spec: Pipeline, work: SliceWork, records: Sequence[tuple[int, int]], make: Make) -> Make:
     """Apply the slice's limits to the output of `make`, and return what remains of each record."""
+    make = rejecting(make, work.cutoff and work.cutoff.time)
     outputs = {position: make(*position) for position in records}
     places = {position: {"_partition": position[0], "_offset": position[1], "_n": 0} for position in records}
     tables: dict[str, pa.Table] = {}

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from functools import cache, partial
+from random import Random
 from typing import cast
 
 from ratchet import Accumulate, Upsert
 from ratchet.sinks.port import Sink
 from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-from tests.proof.reference import LATEST, NEWEST, ROWS, TOTALS, Make, transform
+from tests.proof.reference import LATEST, NEWEST, PER_TOPIC, ROWS, TOTALS, Make, transform
 from tests.proof.simulate.bad_rows import defect_of
 from tests.proof.simulate.shapes import SHAPES, SIZES
 
@@ -21,7 +22,9 @@ VERSIONS = ("one", "two", "bad")
 def spec_of(shape: str, number: int, version: str, size: str) -> Pipeline:
     """A shape's spec of this number with a version of the code, and the limits of a size, which are no part of it."""
     limits = {"max_records": SIZES[size].max_records, "slice_records": SIZES[size].slice_records}
-    return SHAPES[shape].specs[number].model_copy(update={"transform": f"tests.proof.reference:{version}", **limits})
+    spec, code = SHAPES[shape].specs[number], {"transform": f"tests.proof.reference:{version}"}
+    routes = [route.model_copy(update=code) for route in spec.routes]
+    return spec.model_copy(update=limits | ({"routes": routes} if routes else code))
 
 
 _ALL = [
@@ -45,6 +48,7 @@ def unchecked_of(spec: Pipeline, version: str) -> Make:
 
 
 def _unchecked(spec: Pipeline, version: str, partition: int, offset: int) -> dict[str, list[dict]]:
+    spec = _fed_by(spec, partition)
     expected = _some(spec, version, partition, offset)
     defect = defect_of(spec, version, partition, offset) if DEAD_LETTERS in expected else None
     if defect is None:
@@ -59,12 +63,20 @@ def _unchecked(spec: Pipeline, version: str, partition: int, offset: int) -> dic
 
 
 def _some(spec: Pipeline, version: str, partition: int, offset: int) -> dict[str, list[dict]]:
-    made = transform(version, partition, offset)
+    spec, made = _fed_by(spec, partition), transform(version, partition, offset)
     if DEAD_LETTERS in made:
         defect = defect_of(spec, version, partition, offset)
         return {DEAD_LETTERS: [{"error": defect.error}]} if defect else made
     b = f"{version} {(partition + offset) % 2}"
-    return {sink.name: [_row(sink, row, b) for row in made.get(_like(sink), [])] for sink in spec.sinks}
+    # The key of a First, which has duplicates within and between transactions.
+    key = {"k": Random(f"id {version} {partition} {offset}").choice("abcdefg")}
+    return {sink.name: [_row(sink, key | row, b) for row in made.get(_like(sink), [])] for sink in spec.sinks}
+
+
+def _fed_by(spec: Pipeline, place: int) -> Pipeline:
+    """Return the spec with only the sinks to which a job writes this place's records."""
+    sinks = spec.routes[place // PER_TOPIC].sinks if spec.routes else spec.sinks
+    return spec.model_copy(update={"routes": [], "sinks": [sink for sink in sinks if not sink.derived_from]})
 
 
 def _like(sink: DeclaredSink) -> str:

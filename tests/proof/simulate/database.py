@@ -12,10 +12,10 @@ from psycopg.errors import LockNotAvailable
 
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA, metadata
 from ratchet.operate.migrate import migrate
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of, sinks_of
 from ratchet.spec.pipeline import Pipeline
 from tests.proof.simulate import sending
-from tests.proof.simulate.shapes import MAKE_OWN, NAME, SHAPES
+from tests.proof.simulate.shapes import BASIC_SHAPES, MAKE_OWN, NAME, SHAPES
 
 _CLOCK = """
     create schema schedule;
@@ -50,7 +50,10 @@ class Database:
         self._conn = psycopg.connect(url, autocommit=True)
         self._conn.execute(MAKE_OWN)
         specs = [shape.specs[0] for shape in SHAPES.values()]
-        migrate(url, specs)
+        migrate(url, specs[: len(BASIC_SHAPES)])
+        for spec in specs[len(BASIC_SHAPES) :]:
+            self._conn.execute("delete from ratchet.destinations")
+            migrate(url, [spec])
         sending.make(url)
         self._conn.execute("create index on elsewhere.rich_sent (b)")
         # Each schedule says for itself whether it has one.
@@ -64,7 +67,7 @@ class Database:
         self._conn.execute("set session_replication_role = replica")
         own = [table for table in metadata.sorted_tables if table.name not in ("legal_moves", "targets")]
         self._of_ledger = [table.name for table in own]
-        tables = [*own, *(table for spec in specs for sink in sinks_of(spec) for table in sink.tables)]
+        tables = [*own, *(table for spec in specs for sink in all_sinks_of(spec) for table in sink.tables)]
         self._tables = {table.name: sql.Identifier(table.schema or "public", table.name) for table in tables}
         assert len(self._tables) == len({(table.schema, table.name) for table in tables})
         self._tables |= sending.TABLES
@@ -92,6 +95,7 @@ class Database:
     def reset(self) -> None:
         """Forget the schedule before."""
         self._clear()
+        self._conn.execute("""update ratchet.targets set fold = fold || '{"of": null}' where fold ? 'of'""")
         self._conn.execute("select setval('schedule.seconds', 0)")
 
     def _clear(self) -> None:
@@ -137,7 +141,11 @@ class Database:
 
     def _save(self, schema: str, spec: Pipeline) -> Saved:
         self._conn.execute(sql.SQL("create schema {}").format(sql.Identifier(schema)))
-        tables = (*self._of_ledger, *sending.TABLES, *(table.name for sink in sinks_of(spec) for table in sink.tables))
+        tables = (
+            *self._of_ledger,
+            *sending.TABLES,
+            *(table.name for sink in all_sinks_of(spec) for table in sink.tables),
+        )
         for name in tables:
             saved, table = sql.Identifier(schema, name), self._tables[name]
             self._conn.execute(sql.SQL("create table {} as select * from {}{}").format(saved, table, self._mine(name)))

@@ -9,11 +9,10 @@ from typing import Any
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from tests.proof.simulate.actors import FOREVER, End
+from tests.proof.simulate.actors import End
 from tests.proof.simulate.keeping import CUSTOMERS, KEEP_RECORDS, RETENTIONS
 from tests.proof.simulate.machine import PICK, SHAPE, STEPS, Machine, _one
 from tests.proof.simulate.openings import Opening
-from tests.proof.simulate.world import Step
 
 KINDS = st.sampled_from(
     ["task", "kept", "go"] * 5
@@ -56,22 +55,9 @@ class KeptMachine(Machine):
                 [world.maintain_kept, erase, partial(world.maintain_kept, 0), erase, world.maintain_kept], pick
             )()
             schedule.start(schedule.idle[0], step, steps * step.stride)
-        elif kind == "replay" and (runs := [each for each in world.runs if each.slices and not each.is_active]):
-            # Chance alone would rarely take a replay as far as its votes.
-            run = _one(runs[::-1], pick)
-            self._complete(partial(world.clear, run))
-            for number in run.slices:
-                self._complete(partial(world.process, run, number, 2))
-            if run.slices and steps % 2:
-                self._complete(partial(world.commit, run))
-        else:
+        elif not (kind == "replay" and self._replay(pick, commits=steps % 2 == 1)):
             super().happens(kind, pick, steps, end)
         self._failed = False
-
-    def _complete(self, step: Callable[[], Step]) -> None:
-        """Run a step until it ends or waits for a lock, if an actor is free."""
-        if self.schedule.idle:
-            self.schedule.start(self.schedule.idle[0], step(), FOREVER)
 
     def _retention(self, value: Any) -> tuple[str, Callable[[], None]]:
         return f"keep_records is {value}", partial(setattr, self.world, "keep_records", value)

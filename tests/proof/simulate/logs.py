@@ -67,6 +67,9 @@ class Logs:
         """Without records, and with the topics that the source names or matches."""
         here = [*topics]
         stable = {place_of(topic, partition): 0 for topic in here for partition in range(partitions)}
+        if _is_routed(source):
+            # The last route's topic does not exist yet.
+            return cls(stable, source.names[:-1])
         return cls(stable, tuple(source.names) or tuple(filter(source.wants, here)))
 
     @property
@@ -121,6 +124,8 @@ class Logs:
 
     def declared(self, source: Topic) -> Topic:
         """The source of the spec that is deployed, with what it names by now."""
+        if _is_routed(source):
+            return source
         named = {"pattern": "|".join(self.named)} if source.pattern else {"name": self.named}
         if len(self.named) == 1 and not source.pattern:
             named = {"name": self.named[0]}
@@ -140,7 +145,7 @@ class Logs:
     def _offsets(self, source: Topic, before: object = None, known: KnownLogs | None = None) -> TopicOffsets:
         """What Kafka says; nothing of it is from `before` any time that it is asked about."""
         known = known or KnownLogs()
-        meant = source.names or tuple(filter(source.wants, self.topics))
+        meant = self.named if _is_routed(source) else source.names or tuple(filter(source.wants, self.topics))
         told = dict.fromkeys((*meant, *(known.topics.names if known.may_lack else ())))
         topics = numbered(known.topics, {name: f"id of {name}" for name in told})
         places = {topics.partition(name, p % PER_TOPIC): p for name in told for p in self.places(name)}
@@ -157,6 +162,10 @@ class Logs:
         """Those of slices, which are read by the names of topics."""
         of = [(r, (place_of(*r.place), offset)) for work in works for r in work.ranges for offset in _offsets_of(r)]
         return [(r.partition, at[1]) for r, at in of if at not in self.empty]
+
+
+def _is_routed(source: Topic) -> bool:
+    return source.value.kind == "routes"
 
 
 def _offsets_of(r) -> range:

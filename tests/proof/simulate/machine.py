@@ -15,11 +15,11 @@ from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import Committed, Waits
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.proof.simulate import backfills
-from tests.proof.simulate.actors import End
+from tests.proof.simulate.actors import FOREVER, End
 from tests.proof.simulate.code import VERSIONS
 from tests.proof.simulate.openings import Opening
 from tests.proof.simulate.schedule import Schedule, Theatre
-from tests.proof.simulate.shapes import KEEP_DELTAS, LEASE_SECONDS, SHAPES, SIZES
+from tests.proof.simulate.shapes import BASIC_SHAPES, KEEP_DELTAS, LEASE_SECONDS, SHAPES, SIZES
 from tests.proof.simulate.world import AirflowRun, Step, World
 
 STEPS = st.sampled_from([1000, 1, 2, 3, 5, 8, 13, 21, 34, 1000, 1000])
@@ -27,7 +27,7 @@ _SELDOM = ["cut", "beside", "clear", "release", "late", "lost", "backfill"]
 KINDS = st.sampled_from(["task"] * 5 + ["go"] * 4 + ["outside"] * 2 + ["topics"] * 2 + _SELDOM)
 PICK = st.integers(0, 999)
 """Which of the things that are possible, modulo their number."""
-SHAPE = st.sampled_from([*SHAPES, next(iter(SHAPES))])
+SHAPE = st.sampled_from([*BASIC_SHAPES, BASIC_SHAPES[0]])
 SIZE = st.sampled_from([next(iter(SIZES)), *SIZES])
 OPENINGS = [Opening.NOTHING, Opening.A_RUN, Opening.TWO_RUNS, Opening.HISTORY]
 ABREAST = st.sampled_from([0, 2, 3])
@@ -129,6 +129,24 @@ class Machine(RuleBasedStateMachine):
             self.schedule.abandon()
         else:
             self.schedule.finish()
+
+    def _replay(self, pick: int, *, commits: bool) -> bool:
+        """Take a replay as far as its votes, which chance alone rarely does. Returns whether a run could be cleared."""
+        world = self.world
+        if not (runs := [each for each in world.runs if each.slices and not each.is_active]):
+            return False
+        run = _one(runs[::-1], pick)
+        self._complete(partial(world.clear, run))
+        for number in run.slices:
+            self._complete(partial(world.process, run, number, 2))
+        if run.slices and commits:
+            self._complete(partial(world.commit, run))
+        return True
+
+    def _complete(self, step: Callable[[], Step]) -> None:
+        """Run a step until it ends or waits for a lock, if an actor is free."""
+        if self.schedule.idle:
+            self.schedule.start(self.schedule.idle[0], step(), FOREVER)
 
     def _beside(self) -> list[Callable[[], Step]]:
         """Maintenance, or a person."""

@@ -99,7 +99,7 @@ class Schedule:
         self._theatre, self._troupe, self.tell = theatre, theatre.troupe, tell
         self.abandon()
         theatre.reset()
-        if SHAPES[shape].is_sent:
+        if SHAPES[shape].needs_migration:
             theatre.database.register(shape)
             row_limits.refresh(theatre.ledger, SHAPES[shape].specs[0], lambda _: theatre.url)
         of = SHAPES[shape]

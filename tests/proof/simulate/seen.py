@@ -26,6 +26,16 @@ class Kept:
 
 
 @dataclass(frozen=True)
+class Closings:
+    """A snapshot's closed periods."""
+
+    events: list[tuple] = field(default_factory=list)
+    cutoffs: dict[tuple[int, int], datetime | None] = field(default_factory=dict)
+    """Those with which each txid and revision was committed."""
+    undelivered: set[int] = field(default_factory=set)
+
+
+@dataclass(frozen=True)
 class Seen:
     """What one snapshot shows."""
 
@@ -58,6 +68,7 @@ class Seen:
     contents: dict[str, list[tuple]]
     """{sink: rows}, sorted."""
     kept: Kept = field(default_factory=Kept)
+    closings: Closings = field(default_factory=Closings)
 
     @property
     def reached(self) -> dict[int, int]:

@@ -7,10 +7,26 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from ratchet import Accumulate, Append, Arrivals, Condition, Json, MaxDeadLetters, Pipeline, Table, Topic, Upsert
+from ratchet import (
+    Accumulate,
+    Append,
+    Arrivals,
+    Condition,
+    First,
+    Json,
+    MaxDeadLetters,
+    Periods,
+    Pipeline,
+    Route,
+    Table,
+    Text,
+    Topic,
+    Upsert,
+)
 from ratchet.spec.parts import DeclaredGate, DeclaredSink
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.proof.reference import LATEST, NEWEST, ROWS, TOTALS
+from tests.proof.simulate.days import LATENESS, ZONE
 from tests.proof.simulate.logs import NAMES
 
 NAME = "line"
@@ -47,6 +63,11 @@ class Shape:
     def is_sent(self) -> bool:
         """Whether its rows go to a destination too."""
         return any(sink.destinations for sink in self.specs[0].sinks)
+
+    @property
+    def needs_migration(self) -> bool:
+        """Whether the ledger must know its destinations or totals, which the other shapes must not find there."""
+        return self.is_sent or any(sink.derived_from for sink in self.specs[0].sinks)
 
     def sinks(self, until: int) -> dict[str, DeclaredSink]:
         """{name: a sink with all the columns that it has had}, of the specs up to this one."""
@@ -149,3 +170,43 @@ SHAPES = {
     ),
 }
 """{name: a pipeline}; the first one is drawn more often."""
+
+
+def _totals(parent: DeclaredSink, key: str) -> tuple[DeclaredSink, ...]:
+    """Return a sink with its totals by a key, and its grand total."""
+    aggregates = {"of": parent.name, "sum": "a bigint", "count": "n"}
+    groups = Accumulate(f"{parent.name}_by", key=key, **aggregates)
+    return parent, groups, Accumulate(f"{parent.name}_all", **aggregates)
+
+
+def _with(**options: Any) -> Pipeline:
+    plain = _spec(EVERY)
+    names = plain.model_fields_set - ({"source", "transform", "sinks"} if "routes" in options else set())
+    return Pipeline(**{name: getattr(plain, name) for name in names} | options)
+
+
+def _route(topic: str, value: Any, *sinks: DeclaredSink) -> Route:
+    return Route(Topic(topic, key="k string", value=value), transform="tests.proof.reference:one", sinks=list(sinks))
+
+
+DISTINCT = First("rich_first", key="k string", columns="a bigint, b string")
+DATED = (*SENT, DISTINCT)
+"""The sinks whose rows belong to a period."""
+_CLOSING = _with(
+    source=Topic(NAMES[0], key="k string", value=Json("a bigint, paid_at timestamp not null")),
+    sinks=[*SENT, *_totals(DISTINCT, "b string")],
+    close=Periods("paid_at", every="day", lateness=LATENESS),
+    timezone=ZONE,
+)
+_ROUTES = [
+    _route(NAMES[0], Json("a bigint"), EVERY, ACCUMULATED),
+    _route(NAMES[1], Text("a bigint"), *_totals(LAST, "k string")),
+    _route(NAMES[2], Json("a bigint, b string"), DISTINCT),
+]
+OPTION_SHAPES = {
+    "closed days": Shape((_CLOSING,)),
+    "routes": Shape((_with(routes=_ROUTES, gates=[FEW_DEAD]),), 1, NAMES),
+    "totals": _shape(*_totals(DISTINCT, "b string"), *_totals(LAST_BY_ORDER, "at bigint"), in_flight=4),
+}
+BASIC_SHAPES = list(SHAPES)
+SHAPES |= OPTION_SHAPES

@@ -14,8 +14,9 @@ from ratchet.ledger.states import State
 from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.proof.reference import PER_TOPIC, Fold, shown
-from tests.proof.simulate import keeping, kept_watch, sending
+from tests.proof.simulate import keeping, kept_watch, period_watch, sending
 from tests.proof.simulate.code import OF_CODE, make_of
+from tests.proof.simulate.days import rejecting
 from tests.proof.simulate.logs import Names, of_line
 from tests.proof.simulate.seen import NOTHING, Seen
 from tests.proof.simulate.shapes import NAME, PASSES
@@ -75,8 +76,10 @@ TOLD = (
     rf"{_WHAT} is older than the spec's keep_deltas: ",
     rf"{_WHAT} is older than the retention of an Append: ",
     rf"{_WHAT}: revision \d+ is already committed, and its result remains$",
-    r"^line: no transaction from \d+ to \d+ has dead letters; there is nothing to release$",
+    r"^line: no transaction from \d+ to \d+ has dead letters( whose errors contain .+)?; there is nothing to release$",
     r"^line: transaction \d+: skipped: is older than .+$",
+    r"^line: transaction \d+: skipped: a release of other dead letters is queued; ",
+    r"^line: transaction \d+: skipped: has no dead letters.*; there is nothing to release$",
     r"^line: cannot pause after transaction \d+ because the head is already \d+; nothing was changed\. ",
     r"^line is not paused, so nothing was changed\. ",
     rf"{_WHAT} is not committed yet, so there is nothing to replay; the pipeline has committed up to transaction \d+$",
@@ -125,6 +128,7 @@ class Watch:
         """A new schedule begins, of a pipeline with these sinks; `records` says which of given ranges there are."""
         self.last, self._records, self._backup = NOTHING, records, NOTHING
         self._decided = 0
+        self.periods: period_watch.PeriodWatch | None = None
         self.show(sinks)
 
     def go_back(self, seen: Seen) -> None:
@@ -149,6 +153,8 @@ class Watch:
         self._is_expired(seen)
         self._follows(seen)
         kept_watch.check(self.last, seen, lambda txid: self._records(seen.names, seen.ranges[txid]))
+        if self.periods:
+            self.periods.check(self.last, seen)
         self.last = seen
         return seen
 
@@ -157,6 +163,7 @@ class Watch:
             sent = self._conn.execute(sending.FAULTS) if self._is_sent else None
             place = self._conn.execute(sending.PLACE) if self._is_sent else None
             kept = {name: self._conn.execute(query) for name, query in kept_watch.QUERIES.items()}
+            periods = {name: self._conn.execute(query) for name, query in period_watch.QUERIES.items() if self.periods}
             asked = {name: self._conn.execute(query) for name, query in self._queries.items()}
             found = (asked.pop(name).fetchall() for name in _OF_LEDGER)
             line, topics, transactions, ranges, starts, slices, replays, expired, clock = found
@@ -201,6 +208,9 @@ class Watch:
             clock[0][0],
             contents,
             kept_watch.kept_of({name: rows.fetchall() for name, rows in kept.items()}, transactions, self.last.kept),
+            period_watch.closings_of(
+                {name: rows.fetchall() for name, rows in periods.items()}, transactions, self.last.closings
+            ),
         )
 
     def _is_prefix(self, seen: Seen) -> None:
@@ -280,8 +290,8 @@ class Watch:
     def _is_fold(self, seen: Seen) -> None:
         """I1, I3, I5: every sink is the fold of what is committed, of its newest revision, and of nothing else."""
         applied = [
-            (txid, row.code_hash, row.releases, seen.kept.omitted[txid, row.revision])
-            for (txid, _), row in sorted(seen.transactions.items())
+            (row.txid, row.code_hash, row.releases, seen.kept.omitted[key], seen.closings.cutoffs[key])
+            for key, row in sorted(seen.transactions.items())
             if row.applied is not None
         ]
         of = applied, seen.expired
@@ -291,16 +301,16 @@ class Watch:
         for name, rows in seen.contents.items():
             assert rows == wanted[name], f"{name} holds {rows}, of what is committed comes {wanted[name]}"
 
-    def _fold(self, seen: Seen, applied: list[tuple[int, str, str | None, frozenset]]) -> dict[str, list[tuple]]:
+    def _fold(self, seen: Seen, applied: list[tuple]) -> dict[str, list[tuple]]:
         fold = Fold(seen.names)
         # A revision replaces nothing in a sink that its spec has no more.
-        for txid, code, releases, erased in applied:
+        for txid, code, releases, erased, cutoff in applied:
             spec, version = OF_CODE[code]
-            make = of_line(make_of(spec, version), seen.names)
+            make = rejecting(of_line(make_of(spec, version), seen.names), cutoff)
             if releases is None:
                 fold.put(spec, txid, set(self._records(seen.names, seen.ranges[txid])) - erased, make)
             else:
-                fold.release(spec, txid, make)
+                fold.release(spec, txid, make, releases)
         for sink, until in seen.expired.items():
             fold.expire(sink, until)
         return fold.contents(self._sinks.values())

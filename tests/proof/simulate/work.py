@@ -7,22 +7,25 @@ from collections.abc import Sequence
 from sqlalchemy import Connection, select
 from sqlalchemy.exc import ProgrammingError
 
-from ratchet import Accumulate
+from ratchet import Accumulate, First
 from ratchet.errors import Fenced, OutcomeUnknown
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.fence import hold_try
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import events, slices
 from ratchet.ledger.work import SinkVote, SliceToken, SliceWork, Vote
+from ratchet.protocol import event_times
 from ratchet.protocol.votes import cast_vote
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.writer import refusals_told
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.values.time_spans import Spans, merged, to_micros
 from tests.ledger.staging import written
 from tests.proof.reference import Make, staged_rows, whole
 from tests.proof.simulate import keeping
+from tests.proof.simulate.days import event_time
 from tests.proof.simulate.shapes import NAME
 from tests.proof.timestamps import time_range
 
@@ -89,8 +92,14 @@ def vote_on(
         application_id="simulated",
         seconds={},
         kept=kept,
+        event_times=event_times.vote_of(None, (), spec.close, _period_spans(work, records) if spec.close else ()),
         **time_range(records),
     )
+
+
+def _period_spans(work: SliceWork, records: Sequence[tuple[int, int]]) -> Spans:
+    times = (event_time(*position) for position in records)
+    return merged((to_micros(time),) * 2 for time in times if not work.cutoff or time >= work.cutoff.time)
 
 
 def recomputed(spec: Pipeline, records: Sequence[tuple[int, int]], make: Make) -> dict[str, tuple[int, int]]:
@@ -112,6 +121,8 @@ def _one_a_key(spec: Pipeline, name: str, rows: list[dict]) -> list[dict]:
         return [
             {**same[0], **{measure: whole(sink, measure, same) for measure in sink.measures}} for same in of.values()
         ]
+    if isinstance(sink, First):
+        return [min(same, key=lambda row: (row["_offset"], row["_partition"])) for same in of.values()]
     return [_last(same, sink.order) for same in of.values()]
 
 
