@@ -1,9 +1,9 @@
-"""`make campaign`: a thousand random faults while ten million records pass through six pipelines.
+"""`make campaign`: a thousand random faults while ten million records pass through eight pipelines.
 
 `SEED=7 PART=2/10 make campaign` does one part of ten, with a tenth of both, in an hour at most; a part that is done
 is not done again. The report joins all parts of a commit and a seed. FAULTS and RECORDS ask for other numbers.
 MINUTES is the time over which the records of a part are produced. SPECULATION=1 runs Spark on a standalone cluster
-that duplicates slow tasks.
+that duplicates slow tasks. PIPELINES=mirror,payments loads only those pipelines.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import time
 from ratchet.dev.stack import CHECKOUT
 from tests.proof.parts import Part, commit, wide_console
 
-from .part import Campaign
+from .part import NAMES, Campaign
 from .record import STRUCK, PartRecord
 from .report import Report
 
@@ -30,7 +30,10 @@ def main() -> int:
     faults, records = (
         -(-int(os.environ.get(n) or d) // part.of) for n, d in (("FAULTS", FAULTS), ("RECORDS", RECORDS))
     )
-    of = STATE / f"{at}-{part.seed}"
+    chosen = sorted(set(os.environ.get("PIPELINES", "").replace(",", " ").split()))
+    if not set(chosen) <= set(NAMES):
+        sys.exit(f"PIPELINES={','.join(chosen)}: choose from {', '.join(NAMES)}")
+    of = STATE / "-".join([at, str(part.seed), *chosen])
     of.mkdir(parents=True, exist_ok=True)
     file = of / f"part-{part.number}-of-{part.of}.json"
     started = time.monotonic()
@@ -43,7 +46,8 @@ def main() -> int:
         home = STATE / f"servers-{part.number}"
         shutil.rmtree(home, ignore_errors=True)
         seconds = float(os.environ.get("MINUTES") or MINUTES) * 60
-        Campaign(home, part, faults, records, seconds, say, speculation=bool(os.environ.get("SPECULATION"))).run().save(
+        speculation = bool(os.environ.get("SPECULATION"))
+        Campaign(home, part, faults, records, seconds, say, speculation=speculation, names=chosen or NAMES).run().save(
             file
         )
     done = Report(map(PartRecord.load, sorted(of.glob(f"part-*-of-{part.of}.json"))))

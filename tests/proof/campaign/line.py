@@ -10,6 +10,7 @@ from ratchet.source.kafka import Kafka
 from ratchet.spec.pipeline import Pipeline
 from ratchet.transforms.kinds import kind_of
 from tests.acceptance.line import Line
+from tests.proof.witness.comparison import Testimony, examine, partition_bases
 from tests.proof.witness.console import is_decided
 from tests.proof.witness.plain import Plain, plain_of
 
@@ -67,9 +68,17 @@ class CampaignLine(Line):
         """The version that has every column which there is by now; the second one has all that there are in any."""
         return self.versions[min(self._wanted, 1)]
 
-    def plains(self) -> dict[str, Plain]:
+    def plains(self, route: int = 0) -> dict[str, Plain]:
         """What becomes of a record, by the hash of the code that a transaction was made with."""
-        return {spec.code_hash: plain_of(spec) for spec in self.versions}
+        return {spec.code_hash: plain_of(spec.branches[route]) for spec in self.versions}
+
+    def examine(self) -> list[Testimony]:
+        """Compare each topic with its sinks and dead letters."""
+        branches = enumerate(self.widest().branches)
+        return [examine(branch, self._kafka, self._url, plains=self.plains(route)) for route, branch in branches]
+
+    def release_late(self) -> str | None:
+        """Load some late records; None if there are none to load."""
 
     def deploy(self, version: int, *, migrate_first: bool) -> None:
         """Have processes begin with another version, before or after its tables are migrated, as people do both.
@@ -132,7 +141,7 @@ class CampaignLine(Line):
 
     def is_decided(self) -> bool:
         """Whether every record of the topic is committed or aborted."""
-        return is_decided(self._kafka, self.name)
+        return all(is_decided(self._kafka, topic) for topic in self.spec.source.names)
 
     def is_drained(self) -> bool:
         """Whether all that is committed in the topic is committed in the sinks, and all replays are."""
@@ -142,8 +151,10 @@ class CampaignLine(Line):
             "select partition, max(until_offset) as until from ratchet.ranges where pipeline = %s group by partition",
             [self.name],
         ).fetchall()
+        bases = partition_bases(self._ledger, self.name)
         with Kafka(self._kafka) as kafka:
-            return {row.partition: row.until for row in rows} == kafka.offsets(self.name).stable
+            ends = {base + p: end for topic, base in bases.items() for p, end in kafka.offsets(topic).stable.items()}
+        return bases.keys() == set(self.spec.source.names) and {row.partition: row.until for row in rows} == ends
 
     def in_the_midst(self) -> list[str]:
         """Sessions of ratchet in the midst of a database transaction, whatever the pipeline, and prepared ones."""
@@ -157,10 +168,10 @@ class CampaignLine(Line):
             [self.name],
         ).fetchone()
         dead = sum(self.dead_letters().values())
-        made = producers.lines[self.name].tally
-        aborted = made.aborted + made.lapsed
+        tallies = [producers.lines[topic].tally for topic in self.spec.source.names]
+        committed, aborted = sum(t.committed for t in tallies), sum(t.aborted + t.lapsed for t in tallies)
         return PipelineRecord(
-            self.name, shape(self.deployed()), made.committed, aborted, row.transactions, row.revisions, dead
+            self.name, shape(self.deployed()), committed, aborted, row.transactions, row.revisions, dead
         )
 
 

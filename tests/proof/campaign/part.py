@@ -7,7 +7,7 @@ import random
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -33,7 +33,7 @@ from tests.proof.faults.world import World
 from tests.proof.parts import Part, commit
 from tests.proof.points import inject
 from tests.proof.points.inject.ratchet_points import points
-from tests.proof.witness.comparison import Testimony, examine, in_postgresql
+from tests.proof.witness.comparison import Testimony, in_postgresql
 from tests.proof.witness.console import Unread
 from tests.until import until
 
@@ -41,17 +41,17 @@ from .commits import Commits
 from .deployed import DIRECTORY
 from .line import GIVEN_UP, PIPELINES, CampaignLine, path_of
 from .people import People
-from .producers import PARTITIONS, SENT, Producers, create_topics
+from .periods import ClosingLine
+from .producers import OPTIONS, PARTITIONS, SENT, Producers, create_topics
 from .readers import Readers
 from .record import STRUCK, Comparison, FaultRecord, Machine, PartRecord, Readings
 from .restore import Committed, LedgerRestored
 from .routed import RoutedLine
-from .sent import SentLine
+from .sent import DeliveringLine, SentLine
 from .steps import Steps, killed_at_steps
 from .strikes import Hand
 
-LINES = {**PARTITIONS, **SENT}
-"""{pipeline: the partitions of its topic}."""
+NAMES = (*PARTITIONS, *SENT, "mirror", "payments")
 READERS = 8
 LEARN_SECONDS = 60
 """So long processes are watched before any is killed at a step."""
@@ -80,8 +80,9 @@ class Campaign:
         say: Callable[[str], None],
         *,
         speculation: bool = False,
+        names: Sequence[str] = NAMES,
     ):
-        self._speculation = speculation
+        self._speculation, self._names = speculation, names
         self._home, self._part, self._wanted, self._records, self._say = home, part, faults, records, say
         self._seconds = seconds
         self._began, self._started = datetime.now(UTC), time.monotonic()
@@ -112,10 +113,7 @@ class Campaign:
             ExitStack() as open_,
         ):
             stack = world.stack
-            create_topics(stack.kafka, LINES)
-            mariadb = open_.enter_context(MariaDB(self._home.resolve() / f"mariadb-{os.getpid()}", for_debezium=False))
-            sent = open_.enter_context(SentLine(world, deployed, mariadb))
-            lines = [open_.enter_context(CampaignLine(name, stack, world.holds, deployed)) for name in PARTITIONS]
+            create_topics(stack.kafka, PARTITIONS | SENT | OPTIONS)
 
             def restored(lost: Committed) -> None:
                 readers.restored(lost)
@@ -123,8 +121,8 @@ class Campaign:
                     line.restored()
 
             restore = LedgerRestored(stack, restored)
-            delivering = [sent, open_.enter_context(RoutedLine(world, deployed, restore))]
-            lines += delivering
+            lines = [open_.enter_context(self._line(name, world, deployed, restore, open_)) for name in self._names]
+            delivering = [line for line in lines if isinstance(line, DeliveringLine)]
             for line in lines:
                 line.ready()
             lines[0].find_dag(MAINTENANCE)
@@ -132,7 +130,7 @@ class Campaign:
             people = People(lines, random.Random(f"people {self._seed}"), self._is_over, self.clock)
             specs = [in_postgresql(line.widest()) for line in lines]
             readers = open_.enter_context(Readers(stack.ledger_url, stack.kafka, specs, READERS, self._seed))
-            with Producers(stack.kafka, self._seed, self._rates()) as producers:
+            with Producers(stack.kafka, self._seed, self._rates(lines)) as producers:
                 for line in lines:
                     # Of a line that has never run, maintenance knows nothing.
                     line.trigger()
@@ -144,9 +142,21 @@ class Campaign:
                 self._say(f"Spark killed {world.speculated()} task attempts because another one had succeeded")
             return self._record(world, lines, delivering, commits, producers, readers, people, left)
 
-    def _rates(self) -> dict[str, float]:
-        """Records a second for each pipeline, a third of them aborted: enough within the planned time."""
-        return dict.fromkeys(LINES, self._records / len(LINES) / self._seconds * 1.6)
+    def _line(self, name: str, world: World, deployed: Path, restore: LedgerRestored, open_: ExitStack) -> CampaignLine:
+        match name:
+            case "sent":
+                mariadb = MariaDB(self._home.resolve() / f"mariadb-{os.getpid()}", for_debezium=False)
+                return SentLine(world, deployed, open_.enter_context(mariadb))
+            case "routed":
+                return RoutedLine(world, deployed, restore)
+            case "payments":
+                return ClosingLine(world, deployed)
+        return CampaignLine(name, world.stack, world.holds, deployed)
+
+    def _rates(self, lines: list[CampaignLine]) -> dict[str, float]:
+        """Records a second for each topic, a third of them aborted: enough within the planned time."""
+        topics = [topic for line in lines for topic in line.spec.source.names]
+        return dict.fromkeys(topics, self._records / len(topics) / self._seconds * 1.6)
 
     def _strike(
         self,
@@ -158,7 +168,7 @@ class Campaign:
         producers: Producers,
     ) -> None:
         """Faults by three hands at once, until there were enough, or it has taken too long."""
-        until("every pipeline commits", lambda: {c.pipeline for c in commits.seen} == set(LINES), 600)
+        until("every pipeline commits", lambda: {c.pipeline for c in commits.seen} == set(self._names), 600)
         self._is_over.wait(LEARN_SECONDS)
         steps.learn()
         hands = self._hands(world, steps, restore, commits)
@@ -273,10 +283,15 @@ class Campaign:
             spec = line.widest()
             self._say(f"{spec.name}: the sinks are held against the topic")
             try:
-                compared.append(_told(examine(spec, stack.kafka, stack.ledger_url, plains=line.plains()), line))
+                compared += [_told(testimony, line) for testimony in line.examine()]
             except Unread as unread:
                 # All else that an hour has shown is told.
                 left.append(f"nothing is known of {spec.name}'s sinks: {unread}")
+            if isinstance(line, ClosingLine):
+                coverage = line.coverage()
+                self._say(f"{line.name}: {', '.join(f'{count:,} {what}' for what, count in coverage.items())}")
+                if not coverage["late records"]:
+                    left.append(f"{line.name}: no record was late, so closing is unchecked; raise MINUTES")
         struck = [
             replace(f, recovered_after=commits.recovered(f)) if f.what_happened == STRUCK else f
             for f in sorted(self._told, key=lambda f: f.struck_at)

@@ -53,6 +53,7 @@ class People:
                     self._do("finish deploying", CampaignLine.finish_deploying, line)
                     self._do("retry", CampaignLine.retry_halted, line)
                     self._do("attach", lambda line: line.attach(), line)
+                    self._do("release late records", lambda line: line.release_late(), line)
                 line = self.random.choice(self.lines)
                 what, do = self.random.choice(
                     [

@@ -24,6 +24,8 @@ from .shapes import LARGE_TEXT, LONG_KEY
 PARTITIONS = {"orders": 4, "accounts": 2, "events": 3, "archive": 1}
 SENT = {"sent": 2, "routed": 4}
 """The pipelines with destinations, which only the campaign has."""
+OPTIONS = {"mirror_accounts": 2, "mirror_orders": 4, "payments": 2}
+"""The topics of the pipelines with `routes` and `close`."""
 RATES = {"orders": 6_000.0, "accounts": 6_000.0, "events": 5_000.0, "archive": 4_000.0}
 """Records a second that are written, aborted ones too."""
 TRICKLE = 50.0
@@ -329,6 +331,15 @@ def _document(number: int, dice: random.Random) -> Record:
     return 0, b"", b'{"id":%d,"body":"%b"}' % (number, b"lorem ipsum " * dice.randrange(1, 9))
 
 
+def _payment(number: int, dice: random.Random) -> Record:
+    if dice.random() < BAD:
+        return dice.randrange(2), None, dice.choice((None, b'{"id":1}', *_BROKEN))
+    id_ = number - (dice.randrange(IDS) if dice.random() < 0.2 else 0)
+    # Some are late. Others stay timely after a fault has set the ledger's clock an hour ahead.
+    millis = int(1000 * (time.time() + dice.choice((0, 0, -60, -600, 7200)) * dice.random()))
+    return id_ % 2, None, b'{"id":%d,"cents":%d,"paid_at":%d}' % (id_, dice.randrange(-999, 99_999), millis)
+
+
 MAKES: dict[str, Make] = {
     "orders": _order,
     "accounts": _account,
@@ -336,4 +347,7 @@ MAKES: dict[str, Make] = {
     "archive": _document,
     "sent": _sent,
     "routed": _order,
+    "mirror_accounts": _account,
+    "mirror_orders": _order,
+    "payments": _payment,
 }

@@ -21,6 +21,7 @@ from ratchet.errors import RatchetError
 from ratchet.ledger.schema import DELTA_SCHEMA
 from ratchet.source.kafka import Kafka
 from ratchet.spec.pipeline import DEAD_LETTERS
+from tests.proof.witness.comparison import partition_bases
 
 from .participants import differences
 from .restore import Committed
@@ -91,11 +92,12 @@ class Readers:
                     # Offsets first: what is committed only grows.
                     with suppress(RatchetError, psycopg.OperationalError):
                         shown = kafka.mirrored(f"ratchet-{spec.name}", spec.source.names)
-                        told = {partition: at for (_, partition), at in shown.items()}
-                        self._hold_offsets(spec.name, told)
+                        self._hold_offsets(spec.name, shown)
 
-    def _hold_offsets(self, name: str, told: dict[int, int]) -> None:
+    def _hold_offsets(self, name: str, shown: dict[tuple[str, int], int]) -> None:
         with psycopg.connect(self.url, connect_timeout=5) as conn:
+            bases = partition_bases(conn, name)
+            told = {bases[topic] + partition: at for (topic, partition), at in shown.items()}
             rows = conn.execute(
                 "select partition, max(until_offset) from ratchet.ranges r join ratchet.heads h using (pipeline) "
                 "where pipeline = %s and r.txid <= h.txid group by partition",
@@ -140,6 +142,7 @@ class Reading:
         where = f"{self.spec.name}, head {line.head}"
         found = [f"{where}: {fault}" for txid in self._chosen(line.head) for fault in self._of(txid, line.merged)]
         found += [f"{where}: {fault}" for fault in self._beyond(line.head)]
+        found += [f"{where}: {fault}" for sink in self.spec.sinks if sink.derived_from for fault in self._totals(sink)]
         if self.choice.randrange(WHOLE_EVERY) == 0:
             found += [f"{where}: {fault}" for fault in self._whole(line.head)]
         if self.spec.committers:
@@ -153,15 +156,18 @@ class Reading:
     def _of(self, txid: int, merged: int) -> list[str]:
         """What each sink has of one transaction, against what was committed; up to `merged` deltas are of many."""
         row = self.conn.execute(
-            "select applied, state from ratchet.transactions where pipeline = %s and txid = %s "
+            "select applied, releases from ratchet.transactions where pipeline = %s and txid = %s "
             "and state in ('COMMITTED', 'VOIDED') order by applied is not null desc, revision desc limit 1",
             [self.spec.name, txid],
         ).fetchone()
         if row is None:
             return [f"{txid} is before the head, and not committed"]
+        if row.releases is not None:
+            # Its counts cover only the released records.
+            return []
         applied: dict = row.applied or {}
         found = []
-        for sink in [*self.spec.sinks, None]:
+        for sink in [*(each for each in self.spec.sinks if not each.derived_from), None]:
             name = sink.name if sink else DEAD_LETTERS
             committed = (applied.get(name) or {"rows": 0})["rows"]
             if sink is None or isinstance(sink, Append):
@@ -198,6 +204,16 @@ class Reading:
         same = delta.keys == rows.keys and delta.rows in (None, rows.rows)
         return None if same else f"{delta.rows} rows in {delta.keys} keys, {beside.name} {rows.rows} in {rows.keys}"
 
+    def _totals(self, sink: Accumulate) -> list[str]:
+        """Compare totals with PostgreSQL's own grouping of their parent."""
+        keys, join = [sql.Identifier(column.name) for column in sink.columns_of("key")], sql.SQL(", ").join
+        sums = [sql.SQL("sum({})").format(sql.Identifier(column.name)) for column in sink.columns_of("sum")]
+        parent = _table(self.spec.sink(sink.derived_from))
+        grouped = sql.SQL("select {}, count(*) from {} group by ({})").format(join(keys + sums), parent, join(keys))
+        stored = sql.SQL("select {} from {}").format(join([*keys, *map(sql.Identifier, sink.measures)]), _table(sink))
+        wrong = set(self.conn.execute(grouped)) ^ set(self.conn.execute(stored))
+        return [f"{sink.name} differs from its parent in {len(wrong)} rows, such as {wrong.pop()}"] if wrong else []
+
     def _beyond(self, head: int) -> list[str]:
         """No sink has anything of a transaction that is not committed."""
         found = []
@@ -211,7 +227,7 @@ class Reading:
         """A state with keys, against its deltas."""
         found = []
         for sink in self.spec.sinks:
-            if isinstance(sink, Accumulate) and sink.count:
+            if isinstance(sink, Accumulate) and sink.count and not sink.derived_from:
                 count = sql.Identifier(sink.count)
                 state = self._sum(count, _table(sink), head)
                 deltas = self._sum(count, _delta(sink), head)

@@ -10,6 +10,8 @@ from tests.proof.faults.fault import NotNow
 from tests.proof.points.points import KILLABLE, Armoury, Point, is_killable, read_trace
 from tests.until import until
 
+CLOSE = "close"
+"""The task that closes periods, which the catalogue of kill points lacks."""
 WITHIN = 20
 """Seconds: points that nobody has come to by then are disarmed."""
 AT_ONCE = 6
@@ -29,7 +31,7 @@ class Steps:
         """Take over what was traced, and trace no more."""
         found: dict[str, set[tuple[str, Point]]] = defaultdict(set)
         for passed in read_trace(self.armoury.trace):
-            if is_killable(passed.point):
+            if is_killable(passed.point) or passed.point.role == CLOSE:
                 found[passed.point.role].add((passed.pipeline, passed.point))
         self.armoury.trace.unlink()
         self.of = {role: sorted(points) for role, points in found.items()}
@@ -65,4 +67,4 @@ class KilledAtAStep:
 
 def killed_at_steps(steps: Steps, choice: random.Random) -> list[KilledAtAStep]:
     """One kind for each role."""
-    return [KilledAtAStep(steps, role, choice) for role in KILLABLE]
+    return [KilledAtAStep(steps, role, choice) for role in (*KILLABLE, CLOSE)]

@@ -11,7 +11,7 @@ import time
 from array import array
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass, field
 
 import numpy as np
@@ -21,9 +21,10 @@ from xxhash import xxh3_64_intdigest
 
 from ratchet import Accumulate, Append, First, Pipeline, Upsert
 from ratchet.spec.pipeline import DEAD_LETTERS
+from tests.proof.reference import PER_TOPIC
 
 from .console import Record, read
-from .plain import Plain, plain_of
+from .plain import GIVEN_UP, Made, Plain, plain_of
 
 FIRST = 20
 """How many of each kind of difference are named."""
@@ -110,12 +111,14 @@ def compare(
     ledger_url: str,
     plain: Plain | None = None,
     plains: Mapping[str, Plain] | None = None,
+    is_late: Callable[[int, int, Made], bool] = lambda *_: False,
 ) -> Testimony:
     """Hold the committed records of a topic against the sinks and dead letters of a pipeline that is at rest.
 
     `plain` says in Python what becomes of a record; by default it is what stands beside the transform. Where the spec
     has changed, `plains` says it for each code hash, `spec` has every column that there was, and which code is whose
     the ledger says. Records of voided transactions should be nowhere. Records must be in order within each partition.
+    With routes, `spec` is one branch. `is_late` gets a record's partition, offset and rows.
     """
     testimony, plain, began = Testimony(spec.name), plain or plain_of(spec), time.monotonic()
     spec = in_postgresql(spec)
@@ -125,13 +128,17 @@ def compare(
     columns = {s.name: [c.name for c in s.fields] for s in spec.sinks if isinstance(s, Append)}
     by_whom = _Codes(ledger_url, spec)
     topic = text(spec.source.name)
+    with psycopg.connect(ledger_url) as conn:
+        bases = partition_bases(conn, spec.name)
+    base = bases.get(spec.source.name, 0)
     for partition, offset, key, value in records:
-        code = by_whom.of(partition, offset)
+        code = by_whom.of(base + partition, offset)
         if code == _VOIDED:
             testimony.voided += 1
             continue
         testimony.records += 1
-        for name, rows in plains[code](key, value).items():
+        outputs = plains[code](key, value)
+        for name, rows in (GIVEN_UP if is_late(partition, offset, outputs) else outputs).items():
             if name == DEAD_LETTERS:
                 kind = rows[0].get("bad_row")
                 if kind:
@@ -140,21 +147,31 @@ def compare(
                 wanted[name].add(partition, offset, 0, f"{text(key)}\t{text(value)}\t{'t' if kind else 'f'}")
             elif name in folds:
                 for row in rows:
-                    folds[name].add(partition, offset, row)
+                    folds[name].add(base + partition, offset, row)
             else:
                 for row in rows:
                     said = "\t".join([text(row.get(c)) for c in columns[name]])
                     wanted[name].add(partition, offset, row.get("_n", 0), f"{said}\t{topic}")
+    for sink in spec.sinks:
+        for row in folds[sink.derived_from].rows() if sink.derived_from else ():
+            folds[sink.name].add(0, 0, row)
+    letters = _letters(spec, [name for name in bases if name != spec.source.name] if len(bases) > 1 else [])
     with psycopg.connect(ledger_url) as conn:
         # What is visible of one transaction is visible of all that it wrote.
         conn.execute("set transaction isolation level repeatable read, read only")
         for name, rows in wanted.items():
-            query = _letters(spec) if name == DEAD_LETTERS else _appended(spec.sink(name), columns[name])
+            query = letters if name == DEAD_LETTERS else _appended(spec.sink(name), columns[name])
             rows.hold_against(conn, query, name, testimony)
         for name, fold in folds.items():
             fold.hold_against(conn, name, testimony)
     testimony.seconds = round(time.monotonic() - began, 1)
     return testimony
+
+
+def partition_bases(conn: psycopg.Connection, pipeline: str) -> dict[str, int]:
+    """Return the number that the ledger adds to the partitions of each topic."""
+    rows = conn.execute("select topic, number from ratchet.topics where pipeline = %s", [pipeline])
+    return {topic: number * PER_TOPIC for topic, number in rows}
 
 
 def text(value: object) -> str:
@@ -254,6 +271,11 @@ class _Last:
             values = None if row.get("_deleted") else [row.get(c) for c in self._values]
             self._state[key] = rank, partition, offset, values
 
+    def rows(self) -> Iterator[dict]:
+        for key, (*_, values) in self._state.items():
+            if values is not None:
+                yield dict(zip([*self._key, *self._values], [*key, *values], strict=True))
+
     def hold_against(self, conn: psycopg.Connection, name: str, testimony: Testimony) -> None:
         living = ((key, last) for key, last in self._state.items() if last[3] is not None)
         wanted = {_line(key): _line([*values, p, o]) for key, (_, p, o, values) in living}
@@ -330,12 +352,12 @@ def _appended(sink: Append, columns: list[str]) -> sql.Composable:
     return _select(["_partition", "_offset", "_n", *columns, "_topic"], sink.table)
 
 
-def _letters(spec: Pipeline) -> sql.Composable:
+def _letters(spec: Pipeline, other_topics: list[str]) -> sql.Composable:
     query = (
         """select partition, "offset", 0, key, value, error ~ '^(sink|destination) .+ cannot hold the row: ' """
-        "from ratchet.dead_letters where pipeline = {}"
+        "from ratchet.dead_letters where pipeline = {} and topic <> all({}::text[])"
     )
-    return sql.SQL(query).format(sql.Literal(spec.name))
+    return sql.SQL(query).format(sql.Literal(spec.name), sql.Literal(other_topics))
 
 
 def _select(columns: Iterable[str], table: tuple[str, str]) -> sql.Composable:
