@@ -16,7 +16,8 @@ from .deployment import label
 from .dry_runs import dry_run_commands
 from .interruptions import EVENTS
 from .kept_choices import CHECKS, KEPT_STEPS
-from .machine import APPLIED, OUTCOMES, Result, keeps_records, run_sequence
+from .machine import APPLIED, OUTCOMES, Result, has_options, keeps_records, run_sequence
+from .options import OPTION_CHECKS, ROUTE_STEPS
 from .servers import Servers, started
 from .specs import COMMITTERS, DESTINATIONS, DIRECT, SINKS
 
@@ -30,7 +31,8 @@ def report(results: list[Result], servers: Servers) -> list[str]:
     outcomes = sum((result.outcomes for result in results), Counter())
     compared = sum((result.compared for result in results), Counter())
     keeps = any(keeps_records(result.seed) for result in results)
-    steps = KEPT_STEPS if keeps else STEPS
+    options = any(has_options(result.seed) for result in results)
+    steps = (KEPT_STEPS if keeps else STEPS) | (ROUTE_STEPS if options else {})
     print(f"\n{'step':34}" + "".join(f"{outcome:>13}" for outcome in OUTCOMES))
     for step in steps:
         print(f"{step:34}" + "".join(f"{outcomes[step, outcome]:13,}" for outcome in OUTCOMES))
@@ -42,7 +44,7 @@ def report(results: list[Result], servers: Servers) -> list[str]:
     stores += ["accept-loss --gap --dry-run", *(f"gap: {cause}" for cause in GAPS)]
     stores += [*(f"interrupted {step}" for step in INTERRUPTIBLE), *(f"interrupted by {event}" for event in EVENTS)]
     stores += ["closings", "incomplete closings", "restatements", "restatements of destinations"]
-    stores += ["restatements after a restore", *(CHECKS if keeps else ())]
+    stores += ["restatements after a restore", *(CHECKS if keeps else ()), *(OPTION_CHECKS if options else ())]
     print(f"\n{'store or check':30}comparisons with rows")
     for store in stores:
         print(f"{store:38}{compared[store]:13,}")

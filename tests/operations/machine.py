@@ -20,6 +20,7 @@ from .choices import INTERRUPTIBLE, STEPS, destinations_for, preparations
 from .keeping import KeepingClosingOperator, KeepingOperator, KeepingRoutedOperator
 from .kept_choices import KEPT_STEPS
 from .kept_oracle import FOREVER, OFF, YEAR
+from .options import ROUTE_STEPS, LocalClosingOperator, StartingOperator, TotalsOperator
 from .periods import ClosingOperator
 from .recommendations import check_recommendations, status_text
 from .routed import RoutedOperator
@@ -77,6 +78,8 @@ class Operations(RuleBasedStateMachine):
         self.operator, self.outcomes, self.first = operator, outcomes, first
         self.previous = "recover"
         self.steps = KEPT_STEPS if isinstance(operator, KeepingOperator) else STEPS
+        if isinstance(operator, StartingOperator):
+            self.steps = ROUTE_STEPS
 
     @initialize(data=st.data())
     def deploy(self, data: st.DataObject) -> None:
@@ -120,6 +123,11 @@ def keeps_records(seed: int) -> bool:
     return seed // 100 % 3 == 2
 
 
+def has_options(seed: int) -> bool:
+    """Select every third hundred of seeds, starting at 100."""
+    return seed // 100 % 3 == 1
+
+
 def run_sequence(servers: Servers, steps: int, seed: int, first: tuple[str, str] | None = None) -> Result:
     """Run that many generated steps, and then a recovery. The same seed and kinds of server give the same steps.
 
@@ -132,6 +140,8 @@ def run_sequence(servers: Servers, steps: int, seed: int, first: tuple[str, str]
     kind = {0: ClosingOperator, 4: RoutedOperator}.get(seed % 5, Operator)
     if keeps_records(seed):
         kind = {0: KeepingClosingOperator, 4: KeepingRoutedOperator}.get(seed % 5, KeepingOperator)
+    elif has_options(seed):
+        kind = {0: LocalClosingOperator, 4: StartingOperator}.get(seed % 5, TotalsOperator)
     with capture_logs(), kind(servers, seed, dry_runs) as operator:
         operator.trace.append(f"operator = {kind.__name__}(servers, {seed}, {dry_runs})")
         enriched, private = seed % 3 == 0, seed % 7 in (3, 5)

@@ -152,6 +152,7 @@ class Variant:
     private: bool = False
     dated: bool = False
     """Whether the source has a column for `event_time`."""
+    grand_totals: bool = False
 
 
 @dataclass

@@ -8,12 +8,20 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo
 
 from .gaps import expected_gaps
 from .oracle import DIRECT, Oracle
 from .records import Position, Row
 
 HOUR, START, NEVER = timedelta(hours=1), datetime(2024, 1, 1, tzinfo=UTC), datetime.min.replace(tzinfo=UTC)
+CALENDARS = (
+    ("day", "Europe/Berlin", datetime(2024, 3, 27)),
+    ("week", "America/New_York", datetime(2023, 10, 9)),
+    ("month", "Australia/Lord_Howe", datetime(2012, 1, 1)),
+    ("day", "America/Santiago", datetime(2023, 8, 31)),
+)
+"""A length, a zone and a start shortly before a clock change. Santiago's clocks skip a midnight."""
 
 
 class Event(NamedTuple):
@@ -55,13 +63,19 @@ class PeriodModel:
 
 
 class ClosingOracle(Oracle):
+    every: timedelta | str = HOUR
+    zone = "UTC"
+
     @property
     def periods(self) -> PeriodModel:
         """It is part of the database, so that it is restored and dropped with it."""
         return vars(self.db).setdefault("periods", PeriodModel())
 
+    def start_of(self, period: int) -> datetime:
+        return START + HOUR * period
+
     def time_of(self, position: Position) -> datetime:
-        return START + HOUR * (position[1] + Random(str(position)).randint(-3, 3))
+        return self.start_of(position[1] + Random(str(position)).randint(-3, 3))
 
     def plan(self) -> None:
         super().plan()
@@ -169,3 +183,18 @@ class ClosingOracle(Oracle):
                     restated.append(name)
         model.rows, model.delivered, model.causes = rows, set(), set()
         return restated
+
+
+class LocalOracle(ClosingOracle):
+    def __init__(self, salt: int, every: str, zone: str, first: datetime):
+        super().__init__(salt)
+        self.every, self.zone, self._first = every, zone, first.replace(tzinfo=ZoneInfo(zone))
+
+    def start_of(self, period: int) -> datetime:
+        if self.every == "month":
+            return self._first.replace(year=self._first.year + period // 12, month=period % 12 + 1).astimezone(UTC)
+        return (self._first + timedelta(days=period * (7 if self.every == "week" else 1))).astimezone(UTC)
+
+    def time_of(self, position: Position) -> datetime:
+        """Each record is from the first or the last millisecond of a period."""
+        return super().time_of(position) - timedelta(milliseconds=sum(position) % 2)

@@ -13,7 +13,7 @@ from ratchet.errors import RecordsLost
 from ratchet.operate.periods import announcements, closing
 
 from . import specs
-from .period_oracle import HOUR, NEVER, START, ClosingOracle, Event
+from .period_oracle import NEVER, ClosingOracle, Event
 from .servers import Servers
 from .steps import Operator
 
@@ -34,7 +34,9 @@ class ClosingOperator(Operator):
         """The last announcement, which Airflow keeps when the ledger is restored."""
         self._announced: dict[str, datetime] = {}
         """The recording time of each announced event, by its unique id."""
-        self.enter_context(patch.object(specs, "pipeline", lambda *arguments: _with_periods(build(*arguments))))
+        self.enter_context(
+            patch.object(specs, "pipeline", lambda *arguments: _with_periods(build(*arguments), self.oracle))
+        )
 
     def _declare_sink(self, kind: str, *arguments: Any, **options: Any) -> str:
         return super()._declare_sink(SUBSTITUTES.get(kind, kind), *arguments, **options)
@@ -63,7 +65,7 @@ class ClosingOperator(Operator):
 
     def _close(self) -> None:
         self._check_restatements()
-        now = START + HOUR * max(self.db.produced)
+        now = self.oracle.start_of(max(self.db.produced))
         with self._refusal(False), suppress(*[RecordsLost] * bool(self.oracle.endangered())):
             closing.advance(self.ledger, self.spec, self.kafka_offsets, now)
         events, expected = self._new_events(), self.oracle.close(now)
@@ -138,9 +140,9 @@ def _span(events: list[Event]) -> dict[str, str | None] | None:
     }
 
 
-def _with_periods(spec: Pipeline) -> Pipeline:
+def _with_periods(spec: Pipeline, oracle: ClosingOracle) -> Pipeline:
     columns = f"{spec.source.value.columns}, at timestamp not null from _timestamp"
     value = spec.source.value.model_copy(update={"columns": columns})
     source = spec.source.model_copy(update={"value": value})
-    close = Periods("at", every=HOUR, lateness=timedelta(0))
+    close = Periods("at", every=oracle.every, lateness=timedelta(0), timezone=oracle.zone)
     return spec.model_copy(update={"source": source, "close": close, "event_time": spec.event_time and "at"})

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -35,10 +36,14 @@ ROUTE = Route(Topic(RECEIPTS, value=Text("n bigint")), sinks=[Append(RECEIPTS, c
 
 
 class RoutedOperator(Operator):
+    route = ROUTE
+    skipped = 0
+    """The number of records in the second topic before those that follow the first."""
+
     def __init__(self, *arguments: Any):
         super().__init__(*arguments)
-        self.enter_context(patch.object(specs, "pipeline", _pipeline))
-        self.enter_context(patch.object(deployment, "run_job", _run_job))
+        self.enter_context(patch.object(specs, "pipeline", partial(_pipeline, self)))
+        self.enter_context(patch.object(deployment, "run_job", partial(_run_job, self)))
         self.enter_context(patch.object(job, "outputs_of", _first_topic_outputs))
 
     def kafka_offsets(self, *_: object) -> TopicOffsets:
@@ -55,21 +60,31 @@ class RoutedOperator(Operator):
         named = ({**a, "_topic": NAME} if isinstance(a, dict) and "_partition" in a else a for a in arguments)
         return super()._command(function, *named, **options)
 
-    def compare(self) -> None:
-        super().compare()
-        expected = [
-            Row(txid, 0, offset, n=-offset)
+    def receipt(self, offset: int) -> Record:
+        return Record(-offset, topic=RECEIPTS)
+
+    def followed(self) -> list[tuple[int, int]]:
+        """Return the txid and offset of each committed record that has a receipt."""
+        return [
+            (txid, offset)
             for txid, positions in self.db.plans.items()
             for partition, offset in positions
             if partition == FOLLOWED and (partition, offset) in self.db.committed
         ]
+
+    def compare(self) -> None:
+        super().compare()
+        self.compare_receipts()
+
+    def compare_receipts(self) -> None:
+        expected = [Row(txid, 0, offset, n=-offset) for txid, offset in self.followed()]
         self._compare("second route", RECEIPTS, map(Row.of, self.query("select * from receipts")), expected)
 
 
-def _pipeline(*arguments: Any) -> Pipeline:
+def _pipeline(operator: RoutedOperator, *arguments: Any) -> Pipeline:
     spec = pipeline(*arguments)
     settings = {name: getattr(spec, name) for name in spec.model_fields_set - {"source", "sinks", "transform"}}
-    return Pipeline(routes=[ROUTE, Route(spec.source, sinks=spec.sinks, transform=spec.transform)], **settings)
+    return Pipeline(routes=[operator.route, Route(spec.source, sinks=spec.sinks, transform=spec.transform)], **settings)
 
 
 def _first_topic(work: SliceWork) -> SliceWork:
@@ -80,16 +95,19 @@ def _first_topic_outputs(spec: Pipeline, records: list[Record], *arguments: Any)
     return outputs_of(spec, [replace(record, topic=NAME) for record in records], *arguments)
 
 
-def _run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, *arguments: Any) -> Vote:
+def _run_job(operator: RoutedOperator, ledger: Ledger, spec: Pipeline, work: SliceWork, *arguments: Any) -> Vote:
     """Process each topic's ranges as a separate task."""
     positions = records_of(ledger, work)
     vote = run_job(ledger, spec, _first_topic(work), *arguments)
     if offsets := [offset for partition, offset in positions if partition == PARTITION]:
-        records, sink = [Record(-offset, topic=RECEIPTS) for offset in offsets], sink_of(spec, RECEIPTS)
+        records = [operator.receipt(offset - operator.skipped) for offset in offsets]
+        sink = sink_of(spec, operator.route.sinks[0].name)
         with Writer(
             Into(ledger.url, work.token, work.ranges, work.relations, work.source), Tag(1, 0), [sink]
         ) as writer:
-            writer.write(sink, outputs_of(spec, records, work.txn_time, None, {}, offsets, work)[RECEIPTS])
-            vote = replace(vote, sinks={**vote.sinks, RECEIPTS: vote_for(writer.finish().values())})
-    times = time_range((FOLLOWED if partition == PARTITION else partition, offset) for partition, offset in positions)
+            if rows := outputs_of(spec, records, work.txn_time, None, {}, offsets, work).get(sink.name):
+                writer.write(sink, rows)
+            written = [each for each in writer.finish().values() if each.rows]
+            vote = replace(vote, sinks={**vote.sinks, sink.name: vote_for(written)})
+    times = time_range((FOLLOWED, at[1] - operator.skipped) if at[0] == PARTITION else at for at in positions)
     return replace(vote, records=len(positions), ranges=work.ranges, **times)

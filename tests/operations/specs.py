@@ -104,6 +104,12 @@ def _widened(part: Any) -> Any:
     return part.model_copy(update={field: getattr(part, field).replace(*WIDENING)})
 
 
+def grand_totals(db: Database) -> dict[str, str]:
+    """Return the parent of each of the variant's totals without a key."""
+    parents = (name for name, sink in db.sinks.items() if sink.declared and sink.kind.startswith(("First", "Upsert")))
+    return {f"{name}_all": name for name in parents if db.variant.grand_totals}
+
+
 def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
     """Build the spec that declares the oracle's sinks, with `destinations` by store name."""
     sinks = []
@@ -118,6 +124,7 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
             elif db.totals_of(name):
                 # The key of totals with destinations cannot be null.
                 sinks[-1] = sinks[-1].model_copy(update={"columns": sinks[-1].columns.replace("city string", CITY)})
+    sinks += [Accumulate(name, of=parent, sum=AMOUNT, count="n") for name, parent in grand_totals(db).items()]
     function = f"{user_code.__name__}:update_balances"
     note = "note string" + f" from {' or '.join(db.note_fields)}" * (db.note_fields != ORIGINAL)
     value = Json(f"city string, {AMOUNT}, {note}, route string")

@@ -1,0 +1,128 @@
+"""The state machine with grand totals, local periods, and a route that has its own start and is reloaded or widened."""
+
+# SQL here contains only names that the test generates.
+# ruff: noqa: S608
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from typing import Any
+
+from ratchet import Append, ConsumerGroup, Json, Route, Topic
+from ratchet.ledger.topics import LineTopic, Topics
+from ratchet.source.offsets import GroupOffsets, KnownLogs, TopicOffsets
+from ratchet.testing import Record
+
+from .choices import STEPS, _when
+from .period_oracle import CALENDARS, LocalOracle
+from .periods import ClosingOperator
+from .records import Row
+from .routed import FOLLOWED, PARTITION, RECEIPTS, RoutedOperator
+from .servers import Servers
+from .specs import NAME, grand_totals
+from .steps import Operator
+
+GROUP = "connect-receipts"
+NARROW, WIDE = "n int, ratio float, parts array<int>", "n decimal(38,2), ratio double, parts array<bigint>"
+OPTION_CHECKS = ("grand totals", "starts from a group", "reloaded route", "widened route")
+
+
+class TotalsOperator(Operator):
+    """Each First and Upsert also has totals without a key."""
+
+    def deploy(self, *arguments: Any) -> None:
+        self.db.variant = replace(self.db.variant, grand_totals=True)
+        super().deploy(*arguments)
+
+    def compare(self) -> None:
+        super().compare()
+        for name, parent in grand_totals(self.db).items():
+            amounts = [row.amount for row in self.db.sinks[parent].rows()]
+            expected = [Row(amount=sum(amounts) if amounts else None, n=len(amounts))] if self.db.commits else []
+            self._compare("grand totals", name, map(Row.of, self.query(f"select amount_sum, n from {name}")), expected)
+
+
+class LocalClosingOperator(TotalsOperator, ClosingOperator):
+    def __init__(self, servers: Servers, salt: int = 0, dry_runs: bool = False):
+        super().__init__(servers, salt, dry_runs)
+        self.oracle = LocalOracle(salt, *CALENDARS[salt // 5 % len(CALENDARS)])
+
+
+@dataclass
+class RouteModel:
+    begin: Any
+    first: int = 0
+    """The first followed offset that the sink must have."""
+    reloads: int = 0
+    widened_at: int | None = None
+    """The followed offset from which records need the wider types."""
+
+
+class StartingOperator(TotalsOperator, RoutedOperator):
+    """The second topic has earlier records, which the route skips by a consumer group or an offset."""
+
+    skipped = 5
+
+    @property
+    def model(self) -> RouteModel:
+        """It is part of the database, so that it is restored and dropped with it."""
+        begin = ConsumerGroup(GROUP) if self.db.salt % 3 else {0: self.skipped}
+        return vars(self.db).setdefault("route", RouteModel(begin))
+
+    @property
+    def route(self) -> Route:
+        columns = NARROW if self.model.widened_at is None else WIDE
+        sink = Append(f"{RECEIPTS}_{self.model.reloads}", columns=columns)
+        return Route(Topic(RECEIPTS, value=Json(columns), begin=self.model.begin), sinks=[sink])
+
+    def kafka_offsets(self, _: object = None, known: object = None) -> TopicOffsets:
+        offsets, end = super().kafka_offsets(), self.skipped + self.db.produced[FOLLOWED]
+        # Once the pipeline has started, the group's consumers return and move on.
+        group = GroupOffsets(GROUP, bool(self.db.plans), {(RECEIPTS, 0): end if self.db.plans else self.skipped})
+        groups = {GROUP: group} if isinstance(known, KnownLogs) and known.lookups else {}
+        self.compared["starts from a group"] += len(groups)
+        topics = Topics((LineTopic(NAME, "id"), LineTopic(RECEIPTS, "id")))
+        return TopicOffsets(
+            topics, offsets.beginning | {PARTITION: 0}, offsets.stable | {PARTITION: end}, groups=groups
+        )
+
+    def _values(self, offset: int) -> dict[str, Any]:
+        if self.model.widened_at is None or offset < self.model.widened_at:
+            return {"n": -offset, "ratio": offset / 8, "parts": [offset, None]}
+        return {"n": Decimal("3000000000.25") + offset, "ratio": offset + 0.1, "parts": [2**53 + offset]}
+
+    def receipt(self, offset: int) -> Record:
+        return Record(self._values(offset), topic=RECEIPTS)
+
+    def compare_receipts(self) -> None:
+        stored = self.query(f"select _txid, _offset, n, ratio, parts from {self.route.sinks[0].name} order by 1, 2")
+        expected = [
+            {"_txid": txid, "_offset": self.skipped + offset, **self._values(offset)}
+            for txid, offset in sorted(self.followed())
+            if offset >= self.model.first
+        ]
+        assert stored == expected, f"the second route has {stored} instead of {expected}"
+        self.compared["reloaded route"] += bool(expected and self.model.reloads)
+        self.compared["widened route"] += any(row["n"] > 0 for row in expected)
+
+    def reload_route(self) -> None:
+        """Start a new sink inside an unfinished transaction if possible, and otherwise after the head."""
+        planned = [txid for txid, positions in self.db.plans.items() for p, _ in positions if p == FOLLOWED]
+        unread = sum(txid <= self.db.head for txid in planned)
+        with self._migration():
+            model = self.model
+            model.first, model.reloads = min(unread + 1, len(planned)), model.reloads + 1
+            model.begin = "unread" if model.first == unread else {0: self.skipped + model.first}
+
+    def widen_route(self) -> None:
+        with self._migration():
+            self.model.widened_at = self.db.produced[FOLLOWED]
+
+
+ROUTE_STEPS = STEPS | {
+    "reload_route": lambda op: _when(
+        bool(op.db.plans) * (40 if op.oracle.unfinished() else 20) / (1 + op.model.reloads)
+    ),
+    "widen_route": lambda op: _when(8 * bool(op.followed() and op.model.widened_at is None)),
+}

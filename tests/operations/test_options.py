@@ -1,0 +1,40 @@
+"""Grand totals, local periods and a route's own start under operator commands."""
+
+import pytest
+
+from .machine import APPLIED, perform
+from .options import OPTION_CHECKS, LocalClosingOperator, StartingOperator, TotalsOperator
+from .servers import Servers
+
+pytestmark = pytest.mark.all
+
+COMMIT, PREPARE = ("commit_records", (2, 2, 3)), ("die_before_commit", (1, 0, 3))
+
+
+def apply(operator, *steps):
+    for step in steps:
+        assert perform(operator, *step) == APPLIED, operator.trace
+    operator.check_verify()
+
+
+def test_replays_respect_a_reloaded_and_widened_route(postgres, tmp_path):
+    with StartingOperator(Servers(tmp_path, postgres.ledger_url), 1) as operator:
+        apply(operator, ("deploy", [("Upsert", None)]), COMMIT, PREPARE, ("reload_route",), COMMIT, ("widen_route",))
+        apply(operator, COMMIT, ("replay", 1), ("replay", 2), ("reload_route",), COMMIT, ("replay", 4))
+        assert all(operator.compared[name] for name in OPTION_CHECKS)
+
+
+def test_grand_total_after_a_void_and_of_an_empty_parent(postgres, tmp_path):
+    with TotalsOperator(Servers(tmp_path, postgres.ledger_url)) as operator:
+        apply(operator, ("deploy", [("First", None)]), PREPARE, ("void", 1))
+        apply(operator, COMMIT, ("add_sink", "Upsert", None))
+        assert operator.query("select amount_sum, n from sink_1_all") == [{"amount_sum": None, "n": 0}]
+
+
+@pytest.mark.parametrize("salt", [0, 5, 10, 15])
+def test_local_periods_close_and_are_restated(postgres, tmp_path, salt):
+    with LocalClosingOperator(Servers(tmp_path, postgres.ledger_url), salt) as operator:
+        apply(
+            operator, ("deploy", [("First", None)]), COMMIT, COMMIT, COMMIT, ("release", 2, "run", True), ("replay", 1)
+        )
+        assert operator.compared["closings"] > 1 and operator.compared["restatements"]
