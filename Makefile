@@ -16,7 +16,7 @@ PARALLEL = -p tests.sidebyside -n $(PROCESSES) --dist loadscope --no-loadscope-r
 # Show progress even when the output is piped.
 export PYTHONUNBUFFERED = 1
 
-.PHONY: help install demo down clean test test-ledger-slow test-all test-oldest test-constraints test-newest test-platforms test-unit model simulate operations faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
+.PHONY: help install demo down clean test test-ledger-slow test-all test-locked release-check test-oldest test-constraints test-newest test-platforms test-unit model simulate operations faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
 
 help:  ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -38,7 +38,11 @@ test: install .jars/store/.installed  ## run the default selection of tests, on 
 test-ledger-slow: install .jars/store/.installed  ## run the slow ledger tests and a short simulation, which `make test` leaves out
 	@$(PY) -m pytest tests/proof/simulate/test_schedules.py tests/ledger $(PARALLEL) --slow
 
-test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry/.installed .jars/iceberg/.installed .jars/lakes/.installed  ## run every test, or one part with PART=1/6; CONTRIBUTING.md lists the system packages it needs
+test-all: install  ## run every test, or one part with PART=1/6; CONTRIBUTING.md lists the system packages it needs
+	@$(MAKE) -s -k -j1 test-locked $(if $(filter-out 1/%,$(PART)),,test-platforms)
+
+# The tests of test-all that run on the locked versions. With JOURNAL=FILE, modules that have passed are not repeated.
+test-locked: install .jars/store/.installed .jars/connect/.installed .jars/registry/.installed .jars/iceberg/.installed .jars/lakes/.installed
 	@ls /usr/lib/postgresql/*/bin/postgres > /dev/null 2>&1 \
 	  || { echo "test-all needs PostgreSQL with TLS; Debian: apt-get install postgresql" >&2; exit 1; }
 	@PATH="$$PATH:/usr/sbin" command -v pgbouncer > /dev/null \
@@ -50,7 +54,7 @@ test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry
 	@command -v prometheus > /dev/null && command -v promtool > /dev/null \
 	  || { echo "test-all needs Prometheus, for the alert rules; Debian: apt-get install prometheus" >&2; exit 1; }
 	@command -v chromium > /dev/null \
-	  || { echo "test-all needs Chromium, for the Transactions page; Debian: apt-get install chromium" >&2; exit 1; }
+	  || { echo "test-all needs Chromium, for the Pipelines page; Debian: apt-get install chromium" >&2; exit 1; }
 	@PATH="$$PATH:/usr/sbin" command -v mariadbd > /dev/null \
 	  || { echo "test-all needs MariaDB, for Debezium and SqlTable; Debian: apt-get install mariadb-server" >&2; exit 1; }
 	@unshare --mount true 2> /dev/null || { echo "test-all mounts a small disk for the disk-full tests. Run it as root, or use" \
@@ -59,8 +63,11 @@ test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry
 	  || { echo "test-all needs Redis, for Celery and an example; Debian: apt-get install redis-server" >&2; exit 1; }
 	@command -v docker-compose > /dev/null \
 	  || { echo "test-all needs docker-compose on PATH, but no Docker engine; conda-forge has it" >&2; exit 1; }
-	@$(PY) -m pytest tests $(PARALLEL) -m "all or not all" --ignore tests/platforms $(if $(PART),--part "$(PART)")
-	@$(if $(filter-out 1/%,$(PART)),:,$(MAKE) -s test-platforms)
+	@$(PY) -m pytest tests $(PARALLEL) -m "all or not all" --ignore tests/platforms $(if $(PART),--part "$(PART)") \
+	  $(if $(JOURNAL),-p tests.proof.release.journal --journal="$(JOURNAL)")
+
+release-check: install  ## run or resume all checks for a release, and print the table; CHECKS=test-all,model RETRY=1 TABLE=1
+	@exec $(PY) -m tests.proof.release $(if $(CHECKS),--checks "$(CHECKS)") $(if $(RETRY),--retry) $(if $(TABLE),--table)
 
 test-platforms: install  ## test cloud logins, stores and clusters on local servers and stand-ins; part of test-all
 	@$(PY) -m tests.constraints tests/platforms -m "all or not all"
@@ -122,7 +129,7 @@ types: install  ## check types with pyright
 screenshot: install  ## take the screenshots for the docs from a running demo (needs chromium); PICTURES="pipelines halted letters"
 	@$(PY) docs/screenshot.py $(PICTURES)
 
-page: install  ## rebuild the Transactions page from include/ratchet/page/web (Node.js 20 or later)
+page: install  ## rebuild the Pipelines page from include/ratchet/page/web (Node.js 20 or later)
 	@cd include/ratchet/page/web && npm ci --no-audit --no-fund && npm run build
 
 reference: install  ## regenerate the reference pages: commands, JSON schemas, spec, errors, metrics, tests by invariant

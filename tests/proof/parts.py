@@ -48,7 +48,8 @@ class Results:
     """The file `.state/NAME/COMMIT-SEED.jsonl`: a line of JSON for each thing that was found out."""
 
     def __init__(self, name: str, part: Part):
-        self.commit, self.part = commit(), part
+        # The release check has its own key, because recording a result changes the checkout.
+        self.commit, self.part = os.environ.get("RATCHET_PROOF_KEY") or commit(), part
         self.directory = CHECKOUT / ".state" / name
         self.directory.mkdir(parents=True, exist_ok=True)
         self.file = self.directory / f"{self.commit}-{part.seed}.jsonl"

@@ -42,6 +42,7 @@ def main() -> int:
     def log(message: str) -> None:
         console.print(f"{(time.monotonic() - started) / 60:5.1f} min: {message}", markup=False, soft_wrap=True)
 
+    log(f"{len(part.mine(chosen))} bugs in this part")
     passed = search(copy, part.mine(chosen), results, log, every_layer=every_layer)
     return _report(console, list(results)) or int(not passed)
 

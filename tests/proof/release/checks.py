@@ -1,0 +1,62 @@
+"""The checks that a release must pass, and the steps into which each is divided."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True)
+class Step:
+    name: str
+    command: str
+    """A shell command. It gets $PY, $WORK (a folder for this source) and $HARNESS (a hash with tests/proof)."""
+    figures: Mapping[str, str] = field(default_factory=dict)
+    """For each label, a pattern whose last match in the output captures a number."""
+    is_final: bool = False
+    """Whether it waits until the check's other steps have passed."""
+
+
+Checks = Mapping[str, list[Step]]
+_PYTEST = {"tests": r"(\d+) passed", "skipped": r"(\d+) skipped"}
+_JOURNAL = {"tests": r"^journal: (\d+) passed", "skipped": r"^journal: .* (\d+) skipped"}
+_TESTS = 'make test-locked JOURNAL="$WORK/tests.jsonl"'
+
+
+def _parts(count: int, command: str, figures: Mapping[str, str]) -> list[Step]:
+    return [Step(str(n), command.format(n=n), figures) for n in range(1, count + 1)]
+
+
+CHECKS: Checks = {
+    "test-all": [
+        # Smaller parts would leave processes idle, so these resume by module instead.
+        *_parts(6, _TESTS + " PART={n}/6", {}),
+        Step("platforms", "make test-platforms", _PYTEST),
+        # Adding a test between two parts can move others into a part that is already done.
+        Step("remainder", _TESTS, _JOURNAL, is_final=True),
+    ],
+    "test-oldest": _parts(1, "make test-oldest", _PYTEST),
+    "model": _parts(
+        1, "make model", {"scenarios": r"(\d+) of \d+ scenarios hold", "bugs found": r"(\d+) of \d+ plants are caught"}
+    ),
+    "simulate": _parts(
+        4,
+        '"$PY" -m tests.proof.simulate --schedules 250 --seed {n}0{n} --unshrunk',
+        {"schedules": r"([\d,]+) finished", "snapshots": r"([\d,]+) snapshots"},
+    ),
+    "operations": _parts(
+        4,
+        '"$PY" -m tests.operations --seeds $(seq {n} 4 300)',
+        {"sequences": r"^(\d+) sequences,", "steps": r"sequences, ([\d,]+) steps"},
+    ),
+    "kill-points": _parts(
+        4, 'RATCHET_PROOF_KEY="$HARNESS" PART={n}/16 "$PY" -m tests.proof.points', {"points": r"(\d+) in this part"}
+    ),
+    "planted": _parts(4, "PART={n}/4 make planted", {"bugs": r"(\d+) bugs in this part"}),
+    # Together they have the faults and records of one part of ten, which could not be resumed.
+    "campaign": _parts(
+        3,
+        "SEED={n} PART=1/30 MINUTES=10 make campaign",
+        {"faults": r"([\d,]+) faults, [\d,]+ records in", "records": r"([\d,]+) records in \d+ pipelines"},
+    ),
+}

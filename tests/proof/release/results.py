@@ -1,0 +1,58 @@
+"""The stored result of each step, and the hash of the source on which it ran."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from dataclasses import asdict, dataclass
+from hashlib import sha256
+from pathlib import Path
+
+FILE = "tests/proof/release/results.json"
+PRODUCT = ("include", "dags", "jobs", "plugins", "requirements.txt")
+
+
+@dataclass(frozen=True)
+class Result:
+    source: str
+    commit: str
+    command: str
+    passed: bool
+    seconds: int
+    failed_attempts: int
+    """On this source, including this attempt."""
+    figures: dict[str, int]
+    failures: list[str]
+    unexercised: list[str]
+    """The cases that the step reports it never reached. Another step of its check must reach them."""
+
+
+Results = dict[str, Result]
+"""The newest result of each step, by `check/step`."""
+
+
+def git(root: Path, *arguments: str) -> str:
+    return subprocess.check_output(["git", *arguments], cwd=root, text=True)
+
+
+def source_hash(root: Path, *more: str) -> str:
+    """Hash the working tree's product, lock and `more` paths, apart from the files that git ignores."""
+    names = git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *PRODUCT, *more)
+    digest = sha256()
+    for name in sorted(set(names.split("\0")) - {FILE}):
+        if (root / name).is_file():
+            digest.update(name.encode() + b"\0" + sha256((root / name).read_bytes()).digest())
+    return digest.hexdigest()[:12]
+
+
+def load(root: Path) -> Results:
+    stored = json.loads((root / FILE).read_text()) if (root / FILE).exists() else {}
+    return {name: Result(**values) for name, values in stored.items()}
+
+
+def save(root: Path, results: Results) -> None:
+    """Replace the file atomically, with one line for each step."""
+    lines = (f"{json.dumps(name)}: {json.dumps(asdict(result))}" for name, result in sorted(results.items()))
+    temporary = (root / FILE).with_suffix(".new")
+    temporary.write_text("{\n" + ",\n".join(lines) + "\n}\n")
+    temporary.replace(root / FILE)

@@ -1,0 +1,91 @@
+"""Runs the steps that have no result for the current source."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from .checks import Checks, Step
+from .results import Result, git, load, save, source_hash
+from .table import recorded
+
+STATE = ".state/release"
+MAX_FAILURES, SHUTDOWN_SECONDS = 20, 60
+_SELECTORS = "PART SEED POINT PLANT FAULTS RECORDS PIPELINES SPECULATION PYTEST_ADDOPTS MAKEFLAGS MAKELEVEL".split()
+"""Inherited variables that would change what a step covers."""
+_FAILURE = re.compile(
+    r"^(?:(?:FAILED|ERROR) tests/\S+|(?:MISSED|again:|Repeat it with:|not whole after|nobody was killed) .*)", re.M
+)
+
+
+def log_of(source: str, check: str, step: str, attempt: int) -> Path:
+    return Path(STATE, source, f"{check}-{step}.{attempt}.log")
+
+
+def run(root: Path, checks: Checks, *, retry: bool = False) -> None:
+    """Record each step as it ends, and continue after a failure. Only `retry` repeats a failed step."""
+    source = source_hash(root)
+    for check, steps in checks.items():
+        for step in steps:
+            done = {name: each for name, each in recorded(check, steps, load(root)).items() if each.source == source}
+            previous = done.pop(step.name, None)
+            if previous and (previous.passed or not retry):
+                continue
+            if step.is_final and not all(each.passed for each in done.values()):
+                continue
+            result = _run_step(root, source, check, step, previous.failed_attempts if previous else 0)
+            save(root, load(root) | {f"{check}/{step.name}": result})
+            print(f"  {'passed' if result.passed else 'FAILED'} after {result.seconds:,} s", flush=True)
+
+
+def _run_step(root: Path, source: str, check: str, step: Step, failed_attempts: int) -> Result:
+    log = root / log_of(source, check, step.name, failed_attempts + 1)
+    log.parent.mkdir(parents=True, exist_ok=True)
+    print(f"{time.strftime('%H:%M')} {check}/{step.name}: writing to {log.relative_to(root)}", flush=True)
+    env = {name: value for name, value in os.environ.items() if name not in _SELECTORS}
+    env |= {"PY": sys.executable, "WORK": str(log.parent), "HARNESS": source_hash(root, "tests/proof")}
+    commit, started = git(root, "rev-parse", "--short", "HEAD").strip(), time.monotonic()
+    passed = _execute(step.command, root, env, log) == 0
+    if source_hash(root) != source:
+        raise SystemExit(
+            f"The source changed during {check}/{step.name}, so its result was not recorded. "
+            "Run the check again in a checkout that nobody edits."
+        )
+    output = log.read_text(errors="replace")
+    matches = {label: re.findall(pattern, output, re.M) for label, pattern in step.figures.items()}
+    failures = [] if passed else list(dict.fromkeys(_FAILURE.findall(output)))
+    if len(failures) > MAX_FAILURES:
+        failures[MAX_FAILURES:] = [f"and {len(failures) - MAX_FAILURES} more"]
+    unexercised = re.search(r"^Never exercised: (.*)", output, re.M)
+    return Result(
+        source=source,
+        commit=commit,
+        command=step.command,
+        passed=passed,
+        seconds=round(time.monotonic() - started),
+        failed_attempts=failed_attempts + (not passed),
+        figures={label: int(numbers[-1].replace(",", "")) for label, numbers in matches.items() if numbers},
+        failures=[line[:200] for line in failures],
+        unexercised=unexercised[1].split("; ") if unexercised else [],
+    )
+
+
+def _execute(command: str, root: Path, env: dict[str, str], log: Path) -> int:
+    """Return the exit status. An interruption is passed on, so that the step stops its servers."""
+    with log.open("w") as file:
+        streams = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file}
+        process = subprocess.Popen(["bash", "-c", command], cwd=root, env=env, start_new_session=True, **streams)
+    try:
+        return process.wait()
+    finally:
+        for number in (signal.SIGINT, signal.SIGKILL):
+            if process.poll() is None:
+                os.killpg(process.pid, number)
+                with suppress(subprocess.TimeoutExpired):
+                    process.wait(SHUTDOWN_SECONDS)

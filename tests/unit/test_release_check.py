@@ -1,0 +1,133 @@
+"""`make release-check`, with shell commands as its steps in a small repository."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.proof.release import table
+from tests.proof.release.__main__ import INTERRUPTED, main
+from tests.proof.release.checks import CHECKS, Step
+from tests.proof.release.results import FILE, git, load, source_hash
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+@pytest.fixture
+def root(tmp_path):
+    files = {"include/a.py": "1", "requirements.txt": "a==1", ".gitignore": "*.pyc", FILE: "{}", "calls": ""}
+    for name, text in (files | {table.PAGE: (ROOT / table.PAGE).read_text()}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    git(tmp_path, "init", "-q")
+    git(tmp_path, "add", ".")
+    git(tmp_path, "-c", "user.name=Test", "-c", "user.email=test@example.invalid", "commit", "-qm", "Start")
+    return tmp_path
+
+
+def step(name, command="true", **options):
+    return Step(name, f"printf {name} >> calls; {command}", **options)
+
+
+def calls(root):
+    return (root / "calls").read_text()
+
+
+def row(root, check):
+    return re.search(rf"^\| `{check}` \| (.*)", (root / table.PAGE).read_text(), re.M)[1]
+
+
+def test_hash_covers_only_the_product_and_lock(root):
+    hashes = [source_hash(root)]
+    for name in ("include/a.pyc", table.PAGE, FILE, "tests/test_a.py"):
+        (root / name).write_text("changed")
+    assert source_hash(root) == hashes[0]
+    for name in ("include/a.py", "include/ä.py", "requirements.txt"):
+        (root / name).write_text("changed")
+        hashes.append(source_hash(root))
+    (root / "include/a.py").rename(root / "include/b.py")
+    assert len({*hashes, source_hash(root)}) == 5
+
+
+def test_failures_are_collected_and_retried_on_request(root, capsys):
+    broken = "test -e fixed || { echo 'FAILED tests/test_a.py::test_b - why'; exit 1; }"
+    checks = {"one": [step("a", broken), step("b"), step("z", is_final=True)], "two": [step("c", broken)]}
+    assert main(root, checks, []) == 1
+    output = capsys.readouterr().out
+    logs = re.findall(r"failed; see (\S+)\n  FAILED tests/test_a.py::test_b\n", output)
+    assert ["why" in (root / log).read_text() for log in logs] == [True, True]
+    (root / "fixed").touch()
+    assert main(root, checks, []) == 1 and calls(root) == "abc"
+    assert row(root, "one").startswith("**Failed** in step a |")
+    assert main(root, checks, ["--retry"]) == 0 and calls(root) == "abcazc"
+    assert row(root, "one").startswith("Passed after 1 failed attempt |")
+
+
+@pytest.mark.slow
+def test_interrupted_run_resumes(root, request):
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    request.addfinalizer(lambda: signal.signal(signal.SIGINT, previous))
+    interrupt = f"trap 'touch stopped; exit' INT; sleep 0.2; kill -INT {os.getpid()}; sleep 30"
+    checks = {"one": [step("a"), step("b", f"test -e stopped || {{ {interrupt}; }}"), step("c")]}
+    assert main(root, checks, []) == INTERRUPTED
+    assert row(root, "one").startswith("Incomplete, 1 of 3 steps")
+    assert main(root, checks, []) == 0 and calls(root) == "abbc"
+
+
+def test_older_results_are_marked(root):
+    checks, old = {"one": [step("a")], "two": [step("b")]}, source_hash(root)
+    assert main(root, checks, ["--table"]) == 1 and row(root, "one").startswith("Not run")
+    main(root, checks, [])
+    (root / "include/a.py").write_text("2")
+    assert main(root, checks, ["--checks", "two"]) == 0 and calls(root) == "abb"
+    assert f"{old} (**older**" in row(root, "one") and f"| {source_hash(root)} |" in row(root, "two")
+    assert main(root, checks | {"two": [step("b", "echo more")]}, ["--table"]) == 1
+
+
+def test_result_of_a_changing_source_is_discarded(root):
+    with pytest.raises(SystemExit, match="The source changed during one/a"):
+        main(root, {"one": [step("a", "echo 2 > include/a.py")]}, [])
+    assert load(root) == {}
+
+
+def test_figures_and_coverage_combine_the_steps(root, monkeypatch):
+    monkeypatch.setenv("POINT", "9")
+    command = "echo 7 rows; echo 1,200$POINT rows; echo 'Never exercised: void; {}'"
+    steps = [step(name, command.format(name), figures={"rows": r"([\d,]+) rows"}) for name in "ab"]
+    assert main(root, {"one": steps}, []) == 1
+    assert row(root, "one").startswith("**Failed** to exercise void | 2,400 rows |")
+
+
+def test_unknown_check_is_refused(root, capsys):
+    with pytest.raises(SystemExit):
+        main(root, {"one": [step("a")]}, ["--checks", "one,uno"])
+    assert "no check 'uno'. Choose from one." in capsys.readouterr().err and not calls(root)
+
+
+def test_steps_name_existing_targets_and_modules():
+    for each in (each for steps in CHECKS.values() for each in steps):
+        target, module = re.search(r"make (\S+)|-m (\S+)", each.command).groups()
+        if target:
+            assert f"\n{target}:" in (ROOT / "Makefile").read_text()
+        else:
+            assert ROOT.joinpath(*module.split("."), "__main__.py").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", ["0", "1"])
+def test_journal_repeats_only_unfinished_modules(tmp_path, workers):
+    test = "def test_{0}():\n    with open('calls', 'a') as file: file.write('{0}')\n"
+    (tmp_path / "test_one.py").write_text(test.format("a"))
+    (tmp_path / "test_two.py").write_text(test.format("b") + test.format("c") + "    open('fixed').close()\n")
+    command = [sys.executable, "-m", "pytest", "-p", "xdist.plugin", "-n", workers]
+    command += ["-p", "tests.proof.release.journal", f"--journal={tmp_path / 'journal'}"]
+    env = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    for expected in ((1, "abc"), (0, "abcbc"), (0, "abcbc")):
+        result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True)
+        assert (result.returncode, calls(tmp_path)) == expected, result.stdout + result.stderr
+        (tmp_path / "fixed").touch()
+    assert re.findall(CHECKS["test-all"][-1].figures["tests"], result.stdout, re.M) == ["3"]
