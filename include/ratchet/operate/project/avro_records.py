@@ -6,7 +6,7 @@ from ratchet.errors import SpecError
 from ratchet.formats.avro.schema import parse_unmodified
 from ratchet.formats.binary import InvalidSchema
 from ratchet.formats.connect.columns import Record
-from ratchet.formats.connect.records import parser
+from ratchet.formats.connect.records import parser  # pyright: ignore[reportUnknownVariableType]
 from ratchet.formats.connect.schema import Schema, from_avro
 from ratchet.formats.registry.client import RegisteredSchema, Registry, SchemaId, Version
 from ratchet.formats.registry.framing import Framed, Framing

@@ -36,13 +36,17 @@ _WITH_MICROS = SCHEMA.set(SCHEMA.get_field_index("_timestamp"), pa.field("_times
 """A producer can set a timestamp that no datetime holds."""
 
 
+def _no_records() -> pa.RecordBatch:
+    return pa.RecordBatch.from_pylist([], SCHEMA)
+
+
 @dataclass(frozen=True)
 class Sample:
     """Records of a topic, oldest first. `summary` describes the topic, or the error if reading has `failed`."""
 
     topic: str
     summary: str
-    records: pa.RecordBatch = field(default_factory=lambda: pa.RecordBatch.from_pylist([], SCHEMA))
+    records: pa.RecordBatch = field(default_factory=_no_records)
     compacted: bool = False
     failed: bool = False
 
