@@ -173,11 +173,11 @@ def test_printed_remedies_restore_equal_tables(
         assert reported() == sorted((name, tables[name].cause) for name in differing)
 
         spec = sys.modules[f"{os.environ['RATCHET_PIPELINES']}.shop"].PIPELINE = remedies.spec
-        if remedies.migrate:
-            ratchet("migrate", "shop")
+        assert remedies.migrate
+        (release,) = re.findall(r"`ratchet (release .*?)`", ratchet("migrate", "shop"))
         for topic in remedies.full_identity:
             execute(f"alter table {topic.partition('.')[2]} replica identity full")
-        names = [topic.partition(".")[2] for topic in remedies.snapshots]
+        names = [topic.partition(".")[2] for topic in sorted(remedies.snapshots)]
         signal = {"type": "execute-snapshot", "data": {"type": "blocking", "data-collections": names}}
         rig.send(signals, json.dumps(signal).encode(), keys=[prefix.encode()])
         await_events(sum(len(execute(f"select id from {name}")) for name in names))
@@ -197,6 +197,9 @@ def test_printed_remedies_restore_equal_tables(
             return output
 
         (replay,) = re.findall(r"`ratchet (replay shop --stale.*?)`", assert_equal_tables())
+        ratchet(*release.split())
+        drain(rig, spec)
+        assert_equal_tables()
         ratchet(*replay.split())
         drain(rig, spec)
         assert "STALE" not in assert_equal_tables()

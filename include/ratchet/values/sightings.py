@@ -22,6 +22,8 @@ class Kind(StrEnum):
     """The fields of the row, from `encode_fields`."""
     SNAPSHOT = "snapshot"
     """A digest of the log position that all rows of an initial or blocking snapshot share."""
+    SNAPSHOT_START = "snapshot_start"
+    """The same digest, on the first row of the snapshot's first table."""
     SNAPSHOT_END = "snapshot_end"
     """The same digest, on the table's last row."""
     UNBOUNDED_SNAPSHOT = "unbounded_snapshot"

@@ -30,6 +30,14 @@ def test_snapshot_is_complete_only_in_all_partitions(last, is_read, is_reported)
     assert any(unfinished_reload(mirror_with(signs), {}, lambda *_: is_read)) == is_reported
 
 
+@pytest.mark.parametrize(("others", "is_reported"), [({}, False), ({1: event(1, 0, 20)}, True)])
+def test_snapshot_of_one_row_has_no_last_marker(others, is_reported):
+    first = {0: event(1, 5, 20)}
+    mirror = mirror_with({Sign(Kind.SNAPSHOT, "a"): first | others, Sign(Kind.SNAPSHOT_START, "a"): first})
+    assert any(unfinished_reload(mirror, {}, lambda *_: True)) == is_reported
+    assert any(unfinished_reload(mirror, {}, lambda *_: False))
+
+
 @pytest.mark.parametrize("micros", [15, 20])
 def test_lagging_partition_does_not_bring_back_the_old_schema(micros):
     old, new = (Sign(Kind.SCHEMA, encode_fields([SourceField("v", kind, False)])) for kind in ("int", "bigint"))

@@ -17,7 +17,7 @@ Traits = tuple[Schema, str, tuple[Sign, ...]]
 """An event's row schema, source table and other signs. Most events of a batch have equal traits."""
 
 _LOG_POSITION = ("lsn", "file", "pos", "scn", "commit_lsn")
-_LAST_ROW = ("last", "last_in_data_collection")
+_MARKERS = {"first": Kind.SNAPSHOT_START, "last": Kind.SNAPSHOT_END, "last_in_data_collection": Kind.SNAPSHOT_END}
 _UNAVAILABLE = re.compile(r"column (\w+): .*; the source's log does not have values", re.DOTALL)
 _TRUNCATED, _UNBOUNDED = (Sign(Kind.TRUNCATION),), (Sign(Kind.UNBOUNDED_SNAPSHOT),)
 
@@ -48,13 +48,12 @@ def _traits(op: object, source: Mapping[str, Any], row: Schema) -> Traits:
     marker = source.get("snapshot")
     if marker in (None, "incremental"):
         return row, table, _UNBOUNDED
-    return row, table, _snapshot(str([*map(source.get, _LOG_POSITION)]), marker in _LAST_ROW)
+    return row, table, _snapshot(str([*map(source.get, _LOG_POSITION)]), _MARKERS.get(str(marker)))
 
 
 @lru_cache(maxsize=16)
-def _snapshot(position: str, is_last: bool) -> tuple[Sign, ...]:
-    kinds = (Kind.SNAPSHOT, Kind.SNAPSHOT_END) if is_last else (Kind.SNAPSHOT,)
-    return tuple(Sign(kind, digest(position)) for kind in kinds)
+def _snapshot(position: str, marker: Kind | None) -> tuple[Sign, ...]:
+    return tuple(Sign(kind, digest(position)) for kind in (Kind.SNAPSHOT, marker) if kind)
 
 
 def find_sightings(

@@ -96,10 +96,12 @@ def _ends_empty(signs: Sightings, topic: int) -> bool:
 def _complete_snapshot(mirror: Mirror, is_read: IsRead) -> Spans | None:
     """Return the newest snapshot that has been committed in all partitions. Only one of them has its last row."""
     ends, snapshots = mirror.sightings(Kind.SNAPSHOT_END), mirror.sightings(Kind.SNAPSHOT)
-    ended_at = {name: max((span.last.micros, span.last) for span in spans.values()) for name, spans in ends.items()}
-    for name in sorted(ends.keys() & snapshots.keys(), key=ended_at.__getitem__, reverse=True):
+    # Debezium marks the only row of a snapshot's first table as the first, and not as the last.
+    single = {name: row for name, row in mirror.sightings(Kind.SNAPSHOT_START).items() if row == snapshots.get(name)}
+    ended_at = {name: max((last.micros, last) for _, last in spans.values()) for name, spans in (single | ends).items()}
+    for name in sorted(ended_at.keys() & snapshots.keys(), key=ended_at.__getitem__, reverse=True):
         if all(
-            partition in ends[name] or span.last.micros > ended_at[name][0] or is_read(partition, span.last)
+            partition in ends.get(name, ()) or span.last.micros > ended_at[name][0] or is_read(partition, span.last)
             for partition, span in mirror.events.items()
         ):
             return snapshots[name]
