@@ -197,10 +197,10 @@ def test_printed_remedies_restore_equal_tables(
             return output
 
         (replay,) = re.findall(r"`ratchet (replay shop --stale.*?)`", assert_equal_tables())
-        ratchet(*release.split())
+        ratchet(*release.replace("…", "widened").split())
         drain(rig, spec)
         assert_equal_tables()
-        ratchet(*replay.split())
+        ratchet(*replay.replace("…", "changed").split())
         drain(rig, spec)
         assert "STALE" not in assert_equal_tables()
         assert faults(rig, spec) == []

@@ -170,7 +170,8 @@ def test_changed_type(mirror, kind, old, new, before, after, sink):
     assert table.causes(first, table.event("c", 2, after[2])) == ["changed_type"]
     table.follow()
     assert table.causes(*table.snapshot(after)) == []
-    assert table.values() == after and table.spec.sinks[0].name == sink
+    table.box.replay(1)
+    assert table.causes() == [] and table.values() == after and table.spec.sinks[0].name == sink
 
 
 def test_renamed_column(mirror):

@@ -180,7 +180,7 @@ def field_aliases(reader: avro_schema.Schema | None, record: str) -> Iterator[tu
 def _is_filled(avro_field: Mapping[str, Any]) -> bool:
     kind = avro_field["type"]
     is_optional = isinstance(kind, list) and "null" in map(avro_schema.type_name, kind)
-    return not is_optional or avro_field.get("default") is not None
+    return not is_optional or avro_field.get(avro_schema.WRITER_DEFAULT) is not None
 
 
 def _avro_name(node: Mapping[str, Any]) -> str:
