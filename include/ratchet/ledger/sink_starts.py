@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 
-from sqlalchemy import Connection, insert, select
+from sqlalchemy import Connection, Executable, insert, select
 
+from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.schema import sink_starts
 
 
@@ -27,8 +28,13 @@ def read(conn: Connection, pipeline: str) -> dict[tuple[str, ...], SinkStart]:
         tuple(row.sink.split(".")): SinkStart(
             row.topic, row.rule, row.source, {int(p): offset for p, offset in row.offsets.items()}, row.first_txid
         )
-        for row in conn.execute(select(sink_starts).where(sink_starts.c.pipeline == pipeline))
+        for row in _of_pipeline(conn, pipeline)
     }
+
+
+@Prebuilt
+def _of_pipeline(pipeline: Param) -> Executable:
+    return select(sink_starts).where(sink_starts.c.pipeline == pipeline)
 
 
 def store(conn: Connection, pipeline: str, table: tuple[str, str], start: SinkStart) -> None:

@@ -20,6 +20,7 @@ from ratchet.ledger.transactions import is_newest, is_unfinished, read_transacti
 from ratchet.protocol import fills, offline, repair, tombstones
 from ratchet.protocol.applied import are_applied, newest_whole
 from ratchet.protocol.kept_horizon import merged_until
+from ratchet.protocol.offsets import sink_starts
 from ratchet.protocol.offsets.topics import first_txids
 from ratchet.protocol.plan import cut_of, read_ranges
 from ratchet.protocol.prepare import COMPACTED_AWAY
@@ -47,6 +48,7 @@ class Reason(Enum):
     EXPIRED = "expired rows would come back"
     ERASED = "erased rows would come back"
     UNROUTED = "rows of a topic without a route would be deleted"
+    BEFORE_START = "a reloaded sink would get earlier records, since it is no longer in a route"
     NOT_REVISABLE = "a committer or destination is not revisable"
     ALL_LOST = "all records were accepted as lost"
     TOMBSTONES = "Kafka may have removed tombstones"
@@ -174,6 +176,7 @@ class Eligibility:
         refusal = self._first([txid], self._outside_history, *rules).get(txid)
         if problem := refusal.message if refusal else self._committer(txid):
             raise NotRevisable(f"{name}: {problem}" + (f". To load them, {export}" if txid <= self.line.head else ""))
+        self._raise(self._first([txid], self._before_start))
         if record_erasures.outdated(self.conn, name, txid, txid):
             problem = "has erased records that may be among its dead letters, so it needs a replay first"
             raise NotRevisable(f"{name}: transaction {txid} {problem}{self.advice(txid)}")
@@ -200,7 +203,13 @@ class Eligibility:
         return f". Run `{command} --reason …` to reprocess its records with the current code{condition}"
 
     def _rules(self, allow_repairs: bool = True) -> tuple[_Rule, ...]:
-        return self._outside_history, self._erased, self._unrouted, lambda txids: self._final(txids, allow_repairs)
+        return (
+            self._outside_history,
+            self._erased,
+            self._unrouted,
+            self._before_start,
+            lambda txids: self._final(txids, allow_repairs),
+        )
 
     def _first(self, txids: Sequence[int], *rules: _Rule) -> dict[int, Refusal]:
         refusals: dict[int, Refusal] = {}
@@ -272,6 +281,13 @@ class Eligibility:
         for txid, (topic, sink) in unrouted_rows(self.conn, self.spec, self.line, txids).items():
             problem = f"the spec has no route for {topic!r}, so a replay would delete rows of {sink}"
             yield txid, Reason.UNROUTED, f"transaction {txid}: {problem}; {_REMAINS}. Restore the route first"
+
+    def _before_start(self, txids: Sequence[int]) -> _Findings:
+        remedy = "Move the topic and sinks back into a Route(…) first"
+        for sink, last in sink_starts.without_route(self.conn, self.spec, self.line).items():
+            problem = f"{sink} would get records from before its starting offsets, which only a route applies"
+            for txid in (each for each in txids if each <= last):
+                yield txid, Reason.BEFORE_START, f"transaction {txid}: {problem}; {_REMAINS}. {remedy}"
 
     def _final(self, txids: Sequence[int], allow_repairs: bool) -> _Findings:
         if not self._irrevocable(txids[0]):

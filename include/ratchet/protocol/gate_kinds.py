@@ -43,6 +43,8 @@ class Prepared:
     before: Mapping[str, int] = field(default_factory=dict[str, int])
     erased: int = 0
     """The number of records that were erased from the transaction. They must not make a ratio worse."""
+    skipping: frozenset[str] = frozenset()
+    """The sinks whose starting offsets exclude some of the records, so that they may have few rows or none."""
 
     @property
     def tables(self) -> dict[str, tuple[Sink, Rows]]:
@@ -133,7 +135,8 @@ class MaxChange(Gate, frozen=True):
         if not before or not of.records:
             return {"yes": True, "why": "there is nothing to compare with", **numbers}
         usual = statistics.median(before)
-        least, greatest = usual / self.factor, usual * self.factor
+        least = 0 if self.sink in of.skipping else usual / self.factor
+        greatest = usual * self.factor
         why = (
             f"{self.sink} has {rows:,} rows from {of.records:,} records, {now:.4g} per record; the median of the last "
             f"{len(before)} transactions is {usual:.4g}, so the allowed range is {least:.4g} to {greatest:.4g}"

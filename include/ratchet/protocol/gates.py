@@ -17,6 +17,7 @@ from ratchet.ledger.transactions import is_row, move, read_transaction
 from ratchet.protocol import stricter_decoders, waivers
 from ratchet.protocol.applied import newest_whole, voted_of
 from ratchet.protocol.gate_kinds import Gate, Prepared
+from ratchet.protocol.offsets import sink_starts
 from ratchet.protocol.votes import read_votes, rows_of
 from ratchet.sinks import stage
 from ratchet.sinks.lookup import sinks_of
@@ -36,7 +37,8 @@ def judge(ledger: Ledger, spec: Pipeline, row: Transaction) -> None:
         if _is_over(now, row) or not (spec.gates or is_upgrade):
             return
         erased = record_erasures.count(conn, spec.name, row.txid) if row.revision else 0
-        prepared = replace(_prepared(conn, spec, row), erased=erased)
+        skipping = frozenset(sink_starts.for_transaction(conn, spec, row.txid))
+        prepared = replace(_prepared(conn, spec, row), erased=erased, skipping=skipping)
         said = {gate.title: cast(Gate, gate).ask(conn, prepared) for gate in spec.gates}
         said = {gate.title: waivers.reconsider(conn, row, gate, prepared, said[gate.title]) for gate in spec.gates}
         if is_upgrade and (objection := stricter_decoders.objection(conn, prepared)):

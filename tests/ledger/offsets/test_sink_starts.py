@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from ratchet import Accumulate, Append, ConsumerGroup, Json, MaxDeadLetters, Pipeline, Route, Topic, Upsert
-from ratchet.errors import NotMigrated, RatchetError, SpecError
+from ratchet import Accumulate, Append, ConsumerGroup, Json, MaxChange, MaxDeadLetters, Pipeline, Route, Topic, Upsert
+from ratchet.errors import NotMigrated, NotRevisable, RatchetError, Refused, SpecError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.transactions import read_line
@@ -148,6 +148,44 @@ def test_source_becomes_a_route(sandbox):
     box.commit([Record({"id": "b"}, topic="shop")])
     box.replay(1)
     assert ids(box, "v2") == "b" and box.verify() == []
+
+
+@pytest.mark.parametrize(("begin", "last", "keys"), [("unread", 2, "d"), ({0: 1}, 1, "bcd")])
+def test_route_becomes_a_source_again(sandbox, begin, last, keys):
+    def version(sink, begin=None, columns="id string, n boolean"):
+        source = Topic("shop", value=Json(columns), begin=begin or "earliest")
+        parts = {"source": source, "sinks": [Append(sink, columns="id string")]}
+        return Pipeline(name="shop", **({"routes": [Route(**parts)]} if begin else parts))
+
+    def records(*values):
+        return [Record(value, topic="shop") for value in values]
+
+    box = sandbox(version("v1", "earliest", "id string, n int"))
+    box.commit(records({"id": "a", "n": True}, {"id": "b"}))
+    box.commit(records({"id": "c"}))
+    box.deploy(version("v2", begin))
+    box.commit(records({"id": "d"}))
+    box.deploy(version("v2"))
+    for action, txid in ((box.replay, last), (box.release, 1)):
+        with pytest.raises(NotRevisable, match="into a Route"):
+            action(txid)
+    box.replay(last + 1)
+    box.deploy(version("v2", "earliest"))
+    box.replay(1)
+    assert ids(box, "v2") == keys and box.verify() == []
+
+
+def test_max_change_allows_for_skipped_records(sandbox):
+    box = sandbox(shop())
+    for keys in ("a", "bcd"):
+        box.commit([price(key) for key in keys])
+    box.deploy(shop("v2", {0: 3}, gates=[MaxChange("v2", 2)]))
+    box.commit([price(key) for key in "efg"])
+    for txid in (2, 1):
+        box.replay(txid)
+    assert ids(box, "v2") == "defg" and missing(box) == {}
+    with pytest.raises(Refused, match="allowed range is 0.5 to 2"):
+        box.commit([price("h", True)])
 
 
 @pytest.mark.parametrize(("remaining", "expected"), [(0, "yz"), (2, "bcdxyz")], ids=["recreated", "truncated"])

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import cast
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, func, or_, select
 
 from ratchet.errors import NotMigrated
 from ratchet.ledger import sink_starts
@@ -74,6 +74,22 @@ def for_transaction(conn: Connection, spec: Pipeline, txid: int) -> SinkOffsets:
             if first > r.from_offset:
                 result.setdefault(name, {})[r.partition] = first
     return result
+
+
+def without_route(conn: Connection, spec: Pipeline, line: Line) -> dict[str, int]:
+    """Return the last txid with earlier records for each sink that has a start, but no route to apply it."""
+    stored = {} if spec.routes else sink_starts.read(conn, spec.name)
+    return {sink.name: _last_skipping(conn, line, stored[sink.table]) for sink in spec.sinks if sink.table in stored}
+
+
+def _last_skipping(conn: Connection, line: Line, start: SinkStart) -> int:
+    c = ranges.c
+    precedes = (
+        (c.source == start.source) & (c.partition == line.topics.partition(start.topic, p)) & (c.from_offset < offset)
+        for p, offset in start.offsets.items()
+    )
+    query = select(func.max(c.txid)).where(c.pipeline == line.pipeline, or_(c.source < start.source, *precedes))
+    return conn.scalar(query) or 0
 
 
 def for_logs(conn: Connection, spec: Pipeline, topics: Topics) -> SinkOffsets:
