@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from functools import cached_property
 
 from sqlalchemy import Connection, Executable, case, func, select
 
@@ -30,6 +29,7 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import command_for
+from ratchet.values.lazy import cached_property
 from ratchet.values.txids import Txids
 
 SURPLUS = "surplus rows"
