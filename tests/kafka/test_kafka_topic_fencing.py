@@ -94,8 +94,8 @@ def test_a_follower_that_was_stopped_while_it_sends_loses_its_turn_and_is_fenced
     monkeypatch.setattr(send_lock, "SILENT_SECONDS", 6)
     monkeypatch.setattr(kafka_marks, "DECIDED_SECONDS", 0.3)
     # Amid its rows, as where a step has more of them than are read at a time.
-    monkeypatch.setattr(content, "_AT_A_TIME", 5)
-    monkeypatch.setattr(content, "_CHUNK_BYTES", 1)
+    monkeypatch.setattr(content.streams, "_FETCH_ROWS", 5)
+    monkeypatch.setattr(content.streams, "CHUNK_BYTES", 1)
     sent.run("a")
     sent.only_commit("b")
     is_there, go_on, ended = threading.Event(), threading.Event(), []
@@ -106,7 +106,7 @@ def test_a_follower_that_was_stopped_while_it_sends_loses_its_turn_and_is_fenced
             assert go_on.wait(60)
 
     of, name = (
-        (Change, "joined") if held_at == "rows" else (TransactionalProducer, {"mark": "put"}.get(held_at, held_at))
+        (Change, "streamed") if held_at == "rows" else (TransactionalProducer, {"mark": "put"}.get(held_at, held_at))
     )
     real = getattr(of, name)
 
@@ -200,11 +200,11 @@ def test_of_many_that_start_at_once_one_makes_the_first_mark(sent):
 def test_whoever_only_looks_ends_nothing_that_another_has_begun(sent, monkeypatch, held_at):
     monkeypatch.setattr(kafka_marks, "DECIDED_SECONDS", 0.3)
     # Amid its rows, as where a step has more of them than are read at a time.
-    monkeypatch.setattr(content, "_AT_A_TIME", 5)
+    monkeypatch.setattr(content.streams, "_FETCH_ROWS", 5)
     sent.run("a")
     sent.only_commit("b")
     is_there, go_on, ended = threading.Event(), threading.Event(), []
-    real = {"rows": Change.joined, "commit": TransactionalProducer.commit}[held_at]
+    real = {"rows": Change.streamed, "commit": TransactionalProducer.commit}[held_at]
 
     def held(*given):
         if threading.current_thread() is sending:
@@ -212,7 +212,7 @@ def test_whoever_only_looks_ends_nothing_that_another_has_begun(sent, monkeypatc
             assert go_on.wait(60)
         return real(*given)
 
-    monkeypatch.setattr(*((Change, "joined") if held_at == "rows" else (TransactionalProducer, "commit")), held)
+    monkeypatch.setattr(*((Change, "streamed") if held_at == "rows" else (TransactionalProducer, "commit")), held)
 
     def go() -> None:
         with Ledger(sent.ledger.url) as own:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import accumulate, islice
@@ -14,7 +14,7 @@ from psycopg import sql
 from psycopg.errors import IdleInTransactionSessionTimeout
 from sqlalchemy.dialects import postgresql
 
-from ratchet.destinations import offset_groups, row_ids
+from ratchet.destinations import offset_groups, row_ids, streams
 from ratchet.errors import LedgerUnreachable, StageMismatch
 from ratchet.ledger.schema import DELTA_SCHEMA
 from ratchet.ledger.work import Relation, counted, name_of
@@ -123,29 +123,24 @@ class Content:
                     self._report(row_count)
             self._finish(row_count)
 
-    def joined(self, text: sql.Composable) -> Generator[bytes]:
-        """Like `selected`, but yield the concatenated UTF-8 of one expression, in chunks of complete rows.
+    def streamed(self, selected: Sequence[streams.Stream]) -> Generator[streams.Chunk]:
+        """Like `selected`, but yield the concatenated bytes of each expression, in chunks of complete rows.
 
         The chunks are in order. The rows of a `Change` may be in any order within a chunk.
         """
-        with self._translating_errors(), self.conn.cursor(name="step", binary=True) as cursor:
-            if self.skipped:
-                self.conn.execute(UTF8)
-            query, fetch_size = self._text_query(text)
-            cursor.execute(query)
-            row_count, size, pieces = 0, 0, []
-            while results := cursor.fetchmany(fetch_size):
-                for piece, piece_rows in results:
-                    pieces.append(piece)
-                    row_count += piece_rows
-                    size += len(piece)
-                    if size >= _CHUNK_BYTES:
-                        yield b"".join(pieces)
-                        size, pieces = 0, []
-                        self._report(row_count)
-            if pieces:
-                yield b"".join(pieces)
+        with self._translating_errors(), closing(streams.read_ahead(self._chunks(selected))) as chunks:
+            self.conn.execute(UTF8)
+            row_count = 0
+            for chunk in chunks:
+                yield chunk
+                row_count += chunk.rows
+                self._report(row_count)
             self._finish(row_count)
+
+    def joined(self, text: sql.Composable) -> Generator[bytes]:
+        """Like `streamed`, for the UTF-8 of one text expression."""
+        with closing(self.streamed([streams.Stream(sql.SQL("textsend({})").format(text))])) as chunks:
+            yield from (chunk.data[0] for chunk in chunks)
 
     def matching(
         self, columns: Sequence[sql.Composable], condition: sql.Composable, limit: int
@@ -180,10 +175,9 @@ class Content:
         query = sql.SQL("select {} from {}").format(sql.SQL(", ").join(columns), _aliased(self._offered))
         return query + self._order if in_order else query
 
-    def _text_query(self, text: sql.Composable) -> tuple[sql.Composed, int]:
-        """Return the query for pairs of (text, number of rows in it), and how many of them to fetch at a time."""
-        columns = [sql.SQL("convert_to({}, 'UTF8')").format(text), sql.Literal(1)]
-        return self._query(columns, in_order=True), _AT_A_TIME
+    def _chunks(self, selected: Sequence[streams.Stream]) -> Generator[streams.Chunk]:
+        query = self._query([stream.expression for stream in selected], in_order=True)
+        return streams.read_rows(self.conn, selected, query)
 
     @property
     def _order(self) -> sql.Composed:
@@ -193,8 +187,10 @@ class Content:
 
     @property
     def _offered(self) -> sql.Composed:
-        """`_rows` without those that are skipped, outside the trial or on another route."""
-        rows = self._rows
+        return self._filter(self._rows)
+
+    def _filter(self, rows: sql.Composed) -> sql.Composed:
+        """Omit the rows that are skipped, outside the trial or on another route."""
         if self.skipped:
             skipped = row_ids.among(self.skipped, self.key, self.fields)
             rows = sql.SQL("(select * from {}) pending where not {}").format(rows, skipped)
@@ -382,12 +378,11 @@ class Change(Content):
         # Each writer wrote its rows in order, and sorting millions takes as long as reading them.
         return False
 
-    def _text_query(self, text: sql.Composable) -> tuple[sql.Composed, int]:
-        if self.trial is None:
-            offsets = offset_groups.offsets_per_group(self.conn, self._rows, self.columns, self.rows)
-            if offsets is not None:
-                return offset_groups.query(text, self._offered, offsets), offset_groups.AT_A_TIME
-        return super()._text_query(text)
+    def _chunks(self, selected: Sequence[streams.Stream]) -> Generator[streams.Chunk]:
+        if self.trial is not None or self.rows < offset_groups.MIN_ROWS:
+            return super()._chunks(selected)
+        rows = self._filter(sql.SQL("(select ctid, * from {}) addressed").format(self._rows))
+        return offset_groups.read(self.conn, self.relation, rows, self.columns, selected)
 
     @property
     def _order(self) -> sql.Composed:

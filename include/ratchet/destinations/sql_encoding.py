@@ -1,4 +1,4 @@
-"""SQL expressions that encode rows for Kafka records and files.
+"""SQL expressions that encode rows for files, and nested values for other destinations.
 
 `Json(…)` and `Csv(…)` with the same columns read the output back exactly. It does not depend on the session's output
 format for dates, times or bytes.
@@ -6,7 +6,6 @@ format for dates, times or bytes.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 
 from psycopg import sql
@@ -36,36 +35,6 @@ _NULL = sql.SQL("null::text")
 _FORMULA_STARTS = "=+-@\t\r\n\uff1d\uff0b\uff0d\uff20"
 
 
-def append_key_and_header(keyed: Column | None, pipeline: str, txid: int) -> list[Expression]:
-    """Return the record key and the header, which holds the row's source position as JSON."""
-    # Concatenated, because a JSON function would double the query time.
-    header = sql.SQL(
-        "{} || _source || ',\"partition\":' || _partition || ',\"offset\":' || _offset || ',\"n\":' || _n || '}}'"
-    )
-    prefix = append_header_prefix(pipeline, txid)
-    return [_NULL if keyed is None else key_of(keyed), header.format(prefix)]
-
-
-def keyed_key_and_header(key: Sequence[Column], pipeline: str, step: int) -> list[Expression]:
-    """Return the record key and header for a keyed sink.
-
-    A composite key is a JSON object. The header has the step and the row's latest txid, which is null for a deletion.
-    """
-    header = sql.SQL("{} || coalesce(_txid::text, 'null') || '}}'")
-    header = header.format(keyed_header_prefix(pipeline, step))
-    return [key_of(key[0]) if len(key) == 1 else json_of(key), header]
-
-
-def append_header_prefix(pipeline: str, txid: int) -> str:
-    """Return the part of an append-only sink's header that precedes the number of the source."""
-    return _json_prefix({"pipeline": pipeline, "txid": txid}, "source")
-
-
-def keyed_header_prefix(pipeline: str, step: int) -> str:
-    """Return the part of a keyed sink's header that precedes the txid."""
-    return _json_prefix({"pipeline": pipeline, "step": step}, "txid")
-
-
 def json_of(fields: Sequence[Column]) -> Expression:
     """Encode the columns, in order, as a JSON object."""
     members = [
@@ -82,7 +51,7 @@ def csv_of(fields: Sequence[Column], spreadsheet_safe: bool = False) -> Expressi
 
 
 def key_of(column: Column) -> Expression:
-    """Encode a record key as a source's key declaration reads it: as UTF-8 text, or as raw bytes."""
+    """Encode a scalar column as text without quotes, or as raw bytes."""
     if isinstance(column.type, Binary):
         return sql.Identifier(column.name)
     return _text(column.type, sql.Identifier(column.name))
@@ -108,11 +77,6 @@ def unfit_of(fields: Sequence[Column]) -> Expression:
         if (unfit := _unfit(column.type, sql.Identifier(column.name))) is not None
     ]
     return sql.SQL("case {} end").format(sql.SQL(" ").join(whens)) if whens else _NULL
-
-
-def _json_prefix(members: dict[str, str | int], following: str) -> str:
-    """Return the start of a JSON object, up to the value of the member `following`."""
-    return json.dumps(members, separators=(",", ":"))[:-1] + f',"{following}":'
 
 
 def json_value(column: Column) -> Expression:

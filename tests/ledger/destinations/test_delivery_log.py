@@ -79,7 +79,7 @@ def test_long_delivery_logs_progress(method, ledger_url, monkeypatch):
     monkeypatch.setattr(report, "PROGRESS_SECONDS", 0)
     monkeypatch.setattr(content, "_AT_A_TIME", 3)
     monkeypatch.setattr(content, "_CHUNK_BYTES", 1)
-    monkeypatch.setattr(content.offset_groups, "offsets_per_group", lambda *_: None)
+    monkeypatch.setattr(content.streams, "CHUNK_BYTES", 1)
     source, column = Source(ledger_url), sql.Identifier("b")
     source.has(1, [(number, "text") for number in range(7)])
     with source.change(1, 7) as change, capture_logs() as entries:

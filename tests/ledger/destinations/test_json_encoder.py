@@ -1,4 +1,4 @@
-"""The workers' JSON encoder produces the same bytes as PostgreSQL."""
+"""The JSON encoder produces the same bytes as PostgreSQL."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from psycopg import sql
 from sqlalchemy.dialects.postgresql.base import PGDialect
 
 from ratchet.destinations import sql_encoding
-from ratchet.destinations.kafka.json_encoder import encode
+from ratchet.destinations.kafka.json_encoder import encode_key, encode_objects
 from ratchet.sinks.binary import encoder_of, wire_batch
 from ratchet.sinks.forms import canonicalize
-from ratchet.sinks.types import POSITION, sql_type
+from ratchet.sinks.types import sql_type
 from ratchet.spec.columns import parse_columns
 from ratchet.spec.types import is_scalar
 from ratchet.values.arrow import arrow_schema
@@ -38,11 +38,9 @@ def compare(url: str, columns: str, table: pa.Table, pieces: list[slice]) -> Non
         selected = sql.SQL(", ").join([sql_encoding.json_of(fields), *map(sql_encoding.key_of, keys)])
         result = conn.execute(sql.SQL("select {} from given order by n").format(selected))
         expected = [tuple(cell.encode() if isinstance(cell, str) else cell for cell in row) for row in result]
-    for column in POSITION:
-        rows = rows.append_column(column.name, pa.array(range(len(rows))))
     for piece in pieces:
-        encoded = [encode(rows[piece], fields, None, "").values]
-        encoded += [encode(rows[piece], [key], key, "").keys for key in keys]
+        encoded = [encode_objects(rows[piece], fields)]
+        encoded += [encode_key(key.type, rows[piece][key.name]) for key in keys]
         for *actual, wanted in zip(*(each.to_pylist() for each in encoded), expected[piece], strict=True):
             assert tuple(actual) == wanted
 

@@ -15,11 +15,13 @@ import pyarrow as pa
 from fastavro import parse_schema, schemaless_writer
 from psycopg import sql
 
-from ratchet.destinations import sql_encoding
+from ratchet.destinations import sql_encoding, streams
 from ratchet.destinations.compatibility import as_rendered
-from ratchet.destinations.content import Change, Content, TrialEnded
+from ratchet.destinations.content import Content, TrialEnded
 from ratchet.destinations.kafka.byte_arrays import from_list
-from ratchet.destinations.kafka.serializers import Envelope, Records, Refused, Serializer
+from ratchet.destinations.kafka.envelope import Envelope
+from ratchet.destinations.kafka.serializers import Records, Refused, Serializer
+from ratchet.destinations.kafka.stored_columns import StoredColumns
 from ratchet.formats.json.rendered import RenderedDecoder
 from ratchet.spec.columns import Column
 from ratchet.spec.types import TIMESTAMP, Array, Date, Floating, Json, Map, Struct, Time, Timestamp, Type, Uuid
@@ -55,21 +57,21 @@ class AvroSerializer(Serializer):
         ]
 
     def records(self, content: Content, envelope: Envelope, refused: Refused) -> Generator[Records]:
-        if isinstance(content, Change):
-            key_and_header = sql_encoding.append_key_and_header(envelope.key, envelope.pipeline, content.txid)
-        else:
-            key_and_header = sql_encoding.keyed_key_and_header(content.key, envelope.pipeline, envelope.step)
-        with closing(content.selected([*self._expressions, *key_and_header])) as rows:
+        stored, width = StoredColumns(envelope.columns(), {}), len(self._expressions)
+        with closing(content.selected([*self._expressions, *(each.expression for each in stored.streams)])) as rows:
             for batch in _batches(rows):
-                values = list(self._values(batch, refused))
-                yield Records(from_list(values), *(from_list([row[at] for row in batch]) for at in (-2, -1)))
+                columns = stored.decode(streams.join(stored.streams, [row[width:] for row in batch]))
+                headers = envelope.headers(columns)
+                texts = headers.view(pa.large_string()).to_pylist()
+                labeled = [(*row[:width], header) for row, header in zip(batch, texts, strict=True)]
+                yield Records(from_list(list(self._values(labeled, refused))), envelope.keys(columns), headers)
 
     def _values(self, batch: list[Row], refused: Refused) -> Iterator[bytes | None]:
         for unfit, *_, header in batch:
             if unfit is not None:
                 raise refused(header, f"column {unfit} has {_UNSUPPORTED_VALUE}")
         nested_values = self._decode_nested([row for row in batch if row[1]], refused)
-        for _, is_live, _, *cells, _, header in batch:
+        for _, is_live, _, *cells, header in batch:
             if is_live:
                 yield self._value(dict(zip(self._plain, cells, strict=True)) | next(nested_values), header, refused)
             else:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import groupby
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
@@ -19,8 +19,7 @@ Mask = npt.NDArray[np.bool_]
 
 def from_buffer(data: bytes | Octets, offsets: Integers, valid: Mask | None = None) -> ByteArray:
     """Return the pieces of `data` between consecutive offsets, without copying them."""
-    bitmap = None if valid is None else pa.py_buffer(np.packbits(valid, bitorder="little"))
-    buffers = [bitmap, pa.py_buffer(offsets), pa.py_buffer(data)]
+    buffers = [_bitmap(valid), pa.py_buffer(offsets), pa.py_buffer(data)]
     return pa.Array.from_buffers(pa.large_binary(), len(offsets) - 1, buffers)
 
 
@@ -43,7 +42,7 @@ def to_buffer(values: ByteArray) -> tuple[Octets, Integers]:
     return np.frombuffer(data, np.uint8)[offsets[0] : offsets[-1]], offsets - offsets[0]
 
 
-def is_valid(values: ByteArray) -> Mask:
+def is_valid(values: pa.Array) -> Mask:
     """Return whether each value is not null."""
     if not values.null_count:
         return np.ones(len(values), np.bool_)
@@ -61,15 +60,21 @@ def lengths(values: ByteArray) -> Integers:
     return np.where(is_valid(values), np.diff(to_buffer(values)[1]), -1)
 
 
-def parse_integers(values: ByteArray) -> Integers:
-    """Parse decimal integers, none of which is null."""
-    return np.frombuffer(values.cast(pa.int64()).buffers()[1], np.int64, len(values))
+def from_numpy(values: npt.NDArray[Any], kind: pa.DataType, valid: Mask | None = None) -> pa.Array:
+    """Return an array of booleans, or of a type that is stored like the values."""
+    data = _bitmap(values) if pa.types.is_boolean(kind) else pa.py_buffer(values)
+    return pa.Array.from_buffers(kind, len(values), [_bitmap(valid), data])
+
+
+def to_numpy(numbers: pa.Array) -> npt.NDArray[Any]:
+    """Return floats or signed integers without copying them. The value of a null is arbitrary."""
+    dtype = np.dtype(f"{'f' if pa.types.is_floating(numbers.type) else 'i'}{numbers.type.byte_width}")
+    return np.frombuffer(numbers.buffers()[1], dtype, len(numbers), numbers.offset * dtype.itemsize)
 
 
 def take(values: ByteArray, indexes: Integers) -> ByteArray:
     """Return the values at the indexes."""
-    buffer = pa.py_buffer(np.ascontiguousarray(indexes, np.int64))
-    return values.take(pa.Array.from_buffers(pa.int64(), len(indexes), [None, buffer]))
+    return values.take(from_numpy(np.ascontiguousarray(indexes, np.int64), pa.int64()))
 
 
 def concatenate(*parts: ByteArray | bytes) -> ByteArray:
@@ -84,10 +89,8 @@ def concatenate(*parts: ByteArray | bytes) -> ByteArray:
     return pc.binary_join_element_wise(*merged, scalar(b""), null_handling="replace")
 
 
-def null_if(values: ByteArray, tested: ByteArray, marker: bytes) -> ByteArray:
-    """Return the values, with null wherever `tested` equals the marker."""
-    matches = pc.equal(tested, scalar(marker))
-    return pc.if_else(matches, scalar(None), values) if matches.true_count else values
+def _bitmap(bits: Mask | None) -> pa.Buffer | None:
+    return None if bits is None else pa.py_buffer(np.packbits(bits, bitorder="little"))
 
 
 def _constant_or_array(part: ByteArray | bytes) -> ByteArray | bytes:

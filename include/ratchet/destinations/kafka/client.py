@@ -9,14 +9,15 @@ from dataclasses import replace
 from psycopg import sql
 
 from ratchet.destinations import send_lock
-from ratchet.destinations.content import Change, Content, Puts, TrialEnded
+from ratchet.destinations.content import UTF8, Change, Content, Puts, TrialEnded
 from ratchet.destinations.kafka.avro_schema import record_of, schema_of, unfit_for_avro
 from ratchet.destinations.kafka.byte_arrays import first_null
 from ratchet.destinations.kafka.config import KafkaTopicConfig
+from ratchet.destinations.kafka.envelope import Envelope
 from ratchet.destinations.kafka.json_records import JsonSerializer
 from ratchet.destinations.kafka.marks import Marks, StoredMark, key_of
 from ratchet.destinations.kafka.producer import ProducerFenced, TransactionalProducer
-from ratchet.destinations.kafka.serializers import Envelope, Serializer
+from ratchet.destinations.kafka.serializers import Serializer
 from ratchet.destinations.port import Mark, Outside, Owner, Undecided, no_answer
 from ratchet.errors import (
     BrokerUnreachable,
@@ -34,8 +35,8 @@ from ratchet.spec.columns import Column
 from ratchet.spec.quoting import command_for
 from ratchet.spec.subscription import MARKS
 
-_AS_TEXT = "set local extra_float_digits = 1; set local timezone = 'UTC'"
-"""The precision of floats depends on session settings."""
+_AS_TEXT = f"{UTF8}; set local extra_float_digits = 1; set local timezone = 'UTC'"
+"""The encoding of text and the precision of floats depend on session settings."""
 
 
 class KafkaTopicClient(Outside):
@@ -264,8 +265,12 @@ class KafkaTopicClient(Outside):
         self, producer: TransactionalProducer, serializer: Serializer, topic: str, content: Content, step: int
     ) -> None:
         """Send each row, or a tombstone for a deleted key. `step` is that of the new marker."""
-        key_column = self._keyed(content) if isinstance(content, Change) else None
-        envelope = Envelope(self._owner.pipeline, step, key_column)
+        if isinstance(content, Change):
+            envelope = Envelope.for_append(self._owner.pipeline, content.txid, self._keyed(content))
+        else:
+            # The fields have the stored types, which may have been widened since this spec was deployed.
+            stored = {column.name: column for column in content.fields}
+            envelope = Envelope.for_keyed(self._owner.pipeline, step, [stored.get(c.name, c) for c in content.key])
         content.conn.execute(_AS_TEXT)
         needs_key = not content.key and self._marks.is_compacted(topic)
         with closing(serializer.records(content, envelope, self._refused)) as chunks:

@@ -1,7 +1,9 @@
-"""Encodes Arrow rows as JSON records, with the same bytes that PostgreSQL produces for `json_records`."""
+"""The JSON encoder of Kafka records. It spells values as PostgreSQL does for files in `sql_encoding`."""
 
 from __future__ import annotations
 
+import json
+import math
 from base64 import b64encode
 from collections.abc import Callable, Sequence
 from decimal import Decimal
@@ -13,9 +15,6 @@ import pyarrow.compute as pc
 
 from ratchet.destinations.kafka import byte_arrays as arrays
 from ratchet.destinations.kafka.byte_arrays import ByteArray
-from ratchet.destinations.kafka.json_records import POSITION_TEXTS, json_escape
-from ratchet.destinations.kafka.serializers import Records
-from ratchet.sinks.types import POSITION
 from ratchet.spec import types
 from ratchet.spec.columns import Column
 
@@ -25,19 +24,22 @@ _PLAIN_DIGITS = {32: 6, 64: 15}
 _ARROW_PLAIN_DIGITS = 10
 
 
-def encode(rows: pa.RecordBatch, fields: Sequence[Column], key: Column | None, header_start: str) -> Records:
-    """Encode normalized rows that have passed the topic's row checks. `header_start` precedes their position."""
-    value: Parts = []
-    for column in fields:
-        value += [f'{"," if value else "{"}"{column.name}":'.encode(), *_json(column.type, rows[column.name])]
-    header: Parts = [header_start.encode()]
-    for text, column in zip(POSITION_TEXTS, POSITION, strict=True):
-        header += [text.encode(), _cast(rows[column.name])]
-    if key is None:
-        keys = pa.nulls(rows.num_rows, pa.large_binary())
-    else:
-        keys = rows[key.name].cast(pa.large_binary()) if key.type == types.BINARY else _text(key.type, rows[key.name])
-    return Records(arrays.concatenate(*value, b"}"), keys, arrays.concatenate(*header, b"}"))
+def encode_objects(
+    rows: pa.RecordBatch, fields: Sequence[Column], names: Sequence[str] = (), start: str = "{"
+) -> ByteArray:
+    """Encode normalized rows whose values JSON can represent. Decimals and arrays may already be JSON text.
+
+    `names` replaces the names of the members, and `start` is the text before the first one.
+    """
+    parts: Parts = []
+    for name, column in zip(names or [column.name for column in fields], fields, strict=True):
+        parts += [f'{"," if parts else start}"{name}":'.encode(), *_json(column.type, rows[column.name])]
+    return arrays.concatenate(*parts, b"}")
+
+
+def encode_key(kind: types.Type, values: pa.Array) -> ByteArray:
+    """Encode a column as a source's key declaration reads it: as UTF-8 text, or as raw bytes."""
+    return values.cast(pa.large_binary()) if kind == types.BINARY else _text(kind, values)
 
 
 def _json(kind: types.Type, values: pa.Array) -> Parts:
@@ -45,12 +47,12 @@ def _json(kind: types.Type, values: pa.Array) -> Parts:
     match kind:
         case _ if values.null_count == len(values):
             return [pa.repeat(arrays.scalar(b"null"), len(values))]
-        case types.Array(element) if not types.is_document(kind):
+        case types.Array(element) if pa.types.is_nested(values.type):
             offsets = np.append(0, np.cumsum(values.value_lengths().fill_null(0).to_numpy()))
             lists = pa.LargeListArray.from_arrays(offsets, arrays.concatenate(*_json(element, values.flatten())))
             parts = [b"[", pc.binary_join(lists, arrays.scalar(b",")), b"]"]
         case types.String():
-            parts = [b'"', json_escape(_cast(values)), b'"']
+            parts = [b'"', _escape(_cast(values)), b'"']
         case types.Binary() | types.Date() | types.Time() | types.Uuid() | types.Timestamp(None):
             parts = [b'"', _text(kind, values), b'"']
         case _:
@@ -85,6 +87,16 @@ def _cast(values: pa.Array) -> ByteArray:
     return values.cast(pa.large_string()).cast(pa.large_binary())
 
 
+def _escape(texts: ByteArray) -> ByteArray:
+    """Escape quotes, backslashes and control characters as PostgreSQL's to_json does."""
+    data = arrays.to_buffer(texts)[0]
+    special = data[(data < ord(" ")) | (data == ord('"')) | (data == ord("\\"))]
+    # Descending order puts the backslash first, before the other escapes add more of them.
+    for code in reversed(np.bincount(special).nonzero()[0].tolist()):
+        texts = pc.replace_substring(texts, chr(code), json.dumps(chr(code))[1:-1])
+    return texts
+
+
 def _trim_fraction(texts: pa.Array) -> ByteArray:
     return _cast(pc.ascii_rtrim(pc.ascii_rtrim(texts, "0"), "."))
 
@@ -101,22 +113,28 @@ def _epoch_numbers(micros: pa.Array, unit: types.Unit) -> ByteArray:
         return _cast(micros)
     exact = micros.cast(pa.decimal128(19, 0))
     if unit == "nanos":
-        return _cast(pc.multiply(exact, pa.scalar(Decimal(1000))))
+        return _cast(exact.cast(pa.decimal128(22, 3)).view(pa.decimal128(22, 0)))
     return _trim_fraction(exact.view(pa.decimal128(19, 6 if unit == "seconds" else 3)).cast(pa.string()))
 
 
 def _floats(values: pa.Array, bits: int) -> ByteArray:
-    numbers = values.fill_null(0).to_numpy()
+    numbers = arrays.to_numpy(values)
     sizes = np.abs(numbers)
     is_plain = (sizes >= 1e-4) & (sizes < 10.0 ** min(_PLAIN_DIGITS[bits], _ARROW_PLAIN_DIGITS))
     is_plain |= (numbers == 0) & ~np.signbit(numbers)
-    return _replace(_cast(values), pa.array(~is_plain), values, lambda value: _float_text(value, bits))
+    differs = arrays.from_numpy(~is_plain & arrays.is_valid(values), pa.bool_())
+    return _replace(_cast(values), differs, values, lambda value: _float_text(value, bits))
 
 
 def _float_text(value: float, bits: int) -> str:
     """Format a float that Arrow spells differently: negative zero, or a very small or large one."""
     if value == 0:
         return "-0.0"
+    if bits == 64 and abs(value) < 10.0 ** _PLAIN_DIGITS[bits]:
+        return repr(value).removesuffix(".0")
+    if not math.isfinite(value):
+        # Only the key of an Avro record can be NaN or infinite.
+        return json.dumps(value)
     size = np.float32(abs(value)) if bits == 32 else np.float64(abs(value))
     if size >= 2.0 ** (24 if bits == 32 else 53):
         text = _shortest_inside(size)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from ratchet.destinations.content import Content
 from ratchet.destinations.kafka.byte_arrays import ByteArray
-from ratchet.spec.columns import Column
+from ratchet.destinations.kafka.envelope import Envelope
 
 Refused = Callable[[str, str], Exception]
 """Builds the error for a row that cannot be serialized, from its header and the reason."""
@@ -32,16 +32,6 @@ class Records:
     def header(self, index: int) -> str:
         """Return a record's header, which identifies its row in errors."""
         return self.headers[index].as_py().decode()
-
-
-@dataclass(frozen=True)
-class Envelope:
-    """The inputs of keys and headers that the rows do not supply."""
-
-    pipeline: str
-    step: int
-    key: Column | None
-    """The key column of an append-only sink's records, if any."""
 
 
 class Serializer(ABC):

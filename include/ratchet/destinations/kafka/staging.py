@@ -13,14 +13,13 @@ import pyarrow as pa
 from crc32c import crc32c
 
 from ratchet.destinations.kafka.batches import batches_of, required_limit
-from ratchet.destinations.kafka.json_encoder import encode
-from ratchet.destinations.kafka.json_records import source_order
+from ratchet.destinations.kafka.envelope import Envelope, in_source_order
+from ratchet.destinations.kafka.json_encoder import encode_objects
 from ratchet.destinations.kafka.partitioner import partitions_of
+from ratchet.destinations.kafka.serializers import Records
 from ratchet.destinations.port import Owner
-from ratchet.destinations.sql_encoding import append_header_prefix
 from ratchet.ledger.chunks import Chunk, Entry
 from ratchet.sinks.staging import Attempt, Staging, StagingWriter
-from ratchet.sinks.types import POSITION, SOURCE
 from ratchet.spec.columns import Column
 
 
@@ -58,15 +57,15 @@ class TopicStaging(Staging):
 class _Writer(StagingWriter):
     def __init__(self, staging: TopicStaging, attempt: Attempt):
         self._staging = staging
-        self._header_prefix = append_header_prefix(staging.owner.pipeline, attempt.txid)
+        self._envelope = Envelope.for_append(staging.owner.pipeline, attempt.txid, staging.key)
         self._manifest = Manifest(attempt.writer, staging.partitions, staging.batch_bytes)
         self._entries: list[Entry] = []
         self._chunks: list[Chunk] = []
 
     def write(self, rows: pa.RecordBatch) -> None:
         staging, manifest, count = self._staging, self._manifest, self._staging.partitions
-        rows = _in_source_order(rows)
-        records = encode(rows, staging.owner.fields, staging.key, f"{self._header_prefix}{rows[SOURCE.name][0]}")
+        rows, envelope = in_source_order(rows), self._envelope
+        records = Records(encode_objects(rows, staging.owner.fields), envelope.keys(rows), envelope.headers(rows))
         manifest.required_limit = max(manifest.required_limit, required_limit(records))
         manifest.has_null_keys |= records.keys.null_count > 0
         sources, offsets = rows["_partition"].to_numpy(), rows["_offset"].to_numpy()
@@ -91,8 +90,3 @@ class _Writer(StagingWriter):
 
     def close(self) -> None:
         self._chunks.clear()
-
-
-def _in_source_order(rows: pa.RecordBatch) -> pa.RecordBatch:
-    order = source_order(*(rows[column.name].to_numpy() for column in POSITION))
-    return rows if order is None else rows.take(order)

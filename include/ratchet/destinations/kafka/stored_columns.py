@@ -1,0 +1,134 @@
+"""Transfers stored columns from PostgreSQL to the Arrow arrays that `json_encoder` takes.
+
+Values of fixed width arrive in PostgreSQL's binary format, and all others as UTF-8 text. Decimals, arrays and
+documents stay text, because PostgreSQL's text for them is already their JSON.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+import pyarrow as pa
+from psycopg import sql
+
+from ratchet.destinations import sql_encoding
+from ratchet.destinations.kafka import byte_arrays as arrays
+from ratchet.destinations.kafka.byte_arrays import ByteArray, Mask
+from ratchet.destinations.sql_encoding import Expression
+from ratchet.destinations.streams import Chunk, Stream
+from ratchet.sinks.types import POSITION, SOURCE
+from ratchet.spec import types
+from ratchet.spec.columns import Column
+
+_SEPARATOR, _NULL = b"\x00", b"\xff"
+"""PostgreSQL's UTF-8 text contains neither byte."""
+_MASK_BITS = 63
+_EPOCH_DAYS = 10_957
+"""PostgreSQL counts from the year 2000, and Arrow from 1970."""
+
+
+@dataclass(frozen=True)
+class _FixedWidth:
+    send_function: str
+    dtype: str
+    arrow_type: pa.DataType
+    epoch: int = 0
+
+    def stream(self, name: str) -> Stream:
+        names, zero = map(sql.Identifier, (self.send_function, name)), bytes(np.dtype(self.dtype).itemsize)
+        return Stream(sql.SQL("coalesce({}({}), {})").format(*names, zero))
+
+    def decode(self, data: bytes, valid: Mask | None) -> pa.Array:
+        values = np.frombuffer(data, f">{self.dtype}").astype(self.dtype)
+        return arrays.from_numpy(values + self.epoch if self.epoch else values, self.arrow_type, valid)
+
+
+class StoredColumns:
+    """The streams for some columns, and their decoder. The session's client encoding must be UTF-8.
+
+    Each column has one stream. Further streams hold bit masks with the nulls of the columns of fixed width.
+    """
+
+    def __init__(self, columns: Sequence[Column], computed: Mapping[str, Expression]):
+        """`computed` has text expressions to read as further columns."""
+        self._fixed = {column.name: form for column in columns if (form := _fixed_width(column.type))}
+        texts = {**{column.name: _text(column) for column in columns if column.name not in self._fixed}, **computed}
+        self._texts = list(texts)
+        self._binary = {column.name for column in columns if isinstance(column.type, types.Binary)}
+        # A deleted key has nulls even in columns that are declared not null.
+        nullable = [each.name for each in columns if each.name in self._fixed and each not in (SOURCE, *POSITION)]
+        self._masks = [nullable[at : at + _MASK_BITS] for at in range(0, len(nullable), _MASK_BITS)]
+        self.streams = [
+            *map(_mask_stream, self._masks),
+            *(form.stream(name) for name, form in self._fixed.items()),
+            *(Stream(sql.SQL("coalesce(textsend({}), {})").format(text, _NULL), _SEPARATOR) for text in texts.values()),
+        ]
+
+    def decode(self, chunk: Chunk) -> pa.RecordBatch:
+        """Return the rows of a chunk of `streams`."""
+        data = iter(chunk.data)
+        valid: dict[str, Mask] = {}
+        for names in self._masks:
+            masks = np.frombuffer(next(data), ">i8").astype(np.int64)
+            any_null = int(np.bitwise_or.reduce(masks))
+            valid |= {name: masks & (1 << bit) == 0 for bit, name in enumerate(names) if any_null & (1 << bit)}
+        columns = {name: form.decode(next(data), valid.get(name)) for name, form in self._fixed.items()}
+        for name in self._texts:
+            texts = _split(next(data))
+            columns[name] = _from_hex(texts) if name in self._binary else texts.view(pa.large_string())
+        return pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
+
+
+def _fixed_width(kind: types.Type) -> _FixedWidth | None:
+    match kind:
+        case types.Boolean():
+            return _FixedWidth("boolsend", "u1", pa.bool_())
+        case types.Integer():
+            return _FixedWidth("int8send", "i8", pa.int64())
+        case types.Floating(32):
+            return _FixedWidth("float4send", "f4", pa.float32())
+        case types.Floating():
+            return _FixedWidth("float8send", "f8", pa.float64())
+        case types.Date():
+            return _FixedWidth("date_send", "i4", pa.date32(), _EPOCH_DAYS)
+        case types.Timestamp():
+            return _FixedWidth("timestamptz_send", "i8", pa.timestamp("us"), _EPOCH_DAYS * 86_400_000_000)
+        case _:
+            return None
+
+
+def _text(column: Column) -> Expression:
+    name = sql.Identifier(column.name)
+    match column.type:
+        case types.Binary():
+            return sql.SQL("encode({}, 'hex')").format(name)
+        case types.Time():
+            return sql.SQL("to_char({}, 'HH24:MI:SS.US')").format(name)
+        case types.Array():
+            return sql_encoding.json_value(column)
+        case _:
+            return sql.SQL("{}::text").format(name)
+
+
+def _mask_stream(names: Sequence[str]) -> Stream:
+    nulls = [sql.SQL("{} is null").format(sql.Identifier(name)) for name in names]
+    bits = (sql.SQL("({})::int * {}::bigint").format(is_null, 1 << bit) for bit, is_null in enumerate(nulls))
+    mask = sql.SQL("case when {} then int8send({}) else {} end")
+    return Stream(mask.format(sql.SQL(" or ").join(nulls), sql.SQL(" + ").join(bits), bytes(8)))
+
+
+def _split(data: bytes) -> ByteArray:
+    octets = np.frombuffer(_SEPARATOR + data + _SEPARATOR, np.uint8)
+    separators = np.flatnonzero(octets == ord(_SEPARATOR))
+    offsets, valid = separators - np.arange(len(separators)), None
+    if _NULL in data:
+        valid = octets[separators[:-1] + 1] != ord(_NULL)
+        offsets[1:] -= np.cumsum(~valid)
+    return arrays.from_buffer(data.translate(None, _SEPARATOR + _NULL), offsets, valid)
+
+
+def _from_hex(texts: ByteArray) -> ByteArray:
+    digits, offsets = arrays.to_buffer(texts)
+    return arrays.from_buffer(bytes.fromhex(digits.tobytes().decode()), offsets // 2, arrays.is_valid(texts))
