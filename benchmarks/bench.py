@@ -9,17 +9,13 @@ from functools import cached_property
 from statistics import median
 from typing import Literal, Self
 
-from pyspark.sql import SparkSession
-
 from benchmarks.backlog import Backlog, Form
-from benchmarks.copying import PlainLoop
 from benchmarks.streaming import Streaming, Writer
 from ratchet.dev.stack import CHECKOUT, Stack, prerequisites
-from ratchet.spark.engine import connect_session
 
 WARM_RECORDS = 500_000
 """The backlog over which contestants are warmed, and batch sizes chosen."""
-BATCH_SIZES: dict[Writer, tuple[int, ...]] = {"jdbc": (1_000, 10_000, 50_000), "copy": (10_000, 50_000, 200_000)}
+BATCH_SIZES: dict[Writer, tuple[int, ...]] = {"copy": (10_000, 50_000, 200_000)}
 
 Figures = dict[str, list[float]]
 """{contestant: the figure of each run}: seconds, or what the work's `unit` says."""
@@ -29,14 +25,12 @@ Contestant = Callable[[Backlog], Mapping[str, float]]
 
 @dataclass(frozen=True)
 class Aim:
-    """What is wanted of a contestant: to be so many times as fast as another, at most so many times its time or its
-    memory, or at most so many seconds or MiB.
+    """What is wanted of a contestant: to be so many times as fast as another, at most so many times its time,
+    or at most so many seconds or MiB.
     """
 
     of: str
-    what: Literal[
-        "times as fast as", "times the time of", "times the memory of", "seconds", "seconds more than", "MiB", "MB"
-    ]
+    what: Literal["times as fast as", "times the time of", "seconds", "seconds more than", "MiB", "MB"]
     bound: float
     beside: str = ""
 
@@ -105,16 +99,6 @@ class Bench:
         jars = [*prerequisites.jars(CHECKOUT, "spark"), *prerequisites.jars(CHECKOUT, "bench")]
         home = self.stack.home
         return self._guests.enter_context(Streaming(jars, prerequisites.java(), home, self.stack.kafka, self.url))
-
-    @cached_property
-    def loop(self) -> PlainLoop:
-        """The plain loop's processes."""
-        return self._guests.enter_context(PlainLoop(self.stack.kafka, self.url))
-
-    @cached_property
-    def session(self) -> SparkSession:
-        """A session for the bare count."""
-        return self._guests.enter_context(connect_session(self.stack.spark, "bench", "count"))
 
     def batch_size(self, writer: Writer) -> int:
         """The best of BATCH_SIZES, chosen once, over a small backlog and outside the measured runs."""

@@ -11,15 +11,12 @@ from datetime import datetime
 from functools import partial
 
 from pyspark.sql import SparkSession
-from sqlalchemy import select
 
 from benchmarks.backlog import Backlog
 from benchmarks.table import renew, spec_of
 from ratchet.destinations.port import Destination, Owner, Reach
 from ratchet.dev.stack import Stack
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.schema import events, slices, transactions
-from ratchet.ledger.states import State
 from ratchet.ledger.work import Claim, Run
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun
@@ -88,26 +85,6 @@ class Drain:
                 future.result()
             return self._last_commit - started
 
-    def from_ledger(self) -> dict[str, float]:
-        """Seconds per transaction by the ledger's own word: a slice's steps over the slots, and the commit."""
-        e, s, t = events.c, slices.c, transactions.c
-        with Ledger(self.ledger_url) as ledger, ledger.begin() as conn:
-            votes = conn.execute(select(s.seconds).where(s.pipeline == self.spec.name)).scalars().all()
-            commits = conn.execute(
-                select(e.detail).where(e.pipeline == self.spec.name, e.move == str(State.COMMITTED))
-            ).scalars()
-            inside = [detail["seconds"] for detail in commits]
-            waits = conn.execute(select(t.committed_at - t.prepared_at).where(t.pipeline == self.spec.name)).scalars()
-            after = [wait.total_seconds() for wait in waits]
-        said: dict[str, float] = {}
-        for vote in votes:
-            for step, seconds in vote.items():
-                said[step] = said.get(step, 0.0) + seconds / SLOTS
-        said["in commit"], said["wait"] = sum(inside), max(0.0, sum(after) - sum(inside))
-        said |= {step: seconds for step, seconds in self.seconds.items() if step in ("begin", "commit")}
-        said |= {step: seconds / SLOTS for step, seconds in self.seconds.items() if step in ("try", "process")}
-        return {step: seconds / len(inside) for step, seconds in said.items()}
-
     def _loop(self, number: int) -> None:
         """Runs, one after the other, until there is nothing left."""
         while True:
@@ -172,7 +149,6 @@ def drained(
     stack: Stack,
     backlog: Backlog,
     *sinks: DeclaredSink,
-    transform: str | None = None,
     until: dict[int, int] | None = None,
     spec: Pipeline | None = None,
     opens: Open = no_connections,
@@ -182,7 +158,7 @@ def drained(
     Where it has destinations, which `opens` opens, to the moment at which the last of them has all.
     """
     if spec is None:
-        spec = spec_of(f"bench_{time.time_ns() // 10**6}", backlog, *sinks, transform=transform)
+        spec = spec_of(f"bench_{time.time_ns() // 10**6}", backlog, *sinks)
         renew(stack.ledger_url, spec)
     drain = Drain(stack.ledger_url, stack.kafka, stack.spark, spec, until, opens)
     return drain.run(), drain

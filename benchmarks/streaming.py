@@ -1,7 +1,7 @@
 """Structured Streaming in a driver of its own, which stays warm from run to run.
 
 As a process of its own it takes one JSON request a line from its input and answers each with one line. Every
-micro-batch of `append`, `accumulate` and `upsert` goes through a staging table, and counts once by its number in a
+micro-batch of `append` and `load` goes through a staging table, and counts once by its number in a
 control table; those of `send` go to Structured Streaming's own sinks.
 """
 
@@ -31,9 +31,8 @@ from benchmarks.table import PLAIN_COLUMNS, make
 from ratchet.dev.stack import CHECKOUT
 from ratchet.dev.stack.machine import LASTING
 
-APPENDED, TOTALS, LATEST = "bench_stream", "bench_stream_totals", "bench_stream_latest"
+APPENDED = "bench_stream"
 STAGING, CONTROL = "bench_staging", "bench_control"
-_TOTALS = "account text, score_sum bigint, n bigint"
 _ANSWER = "ANSWER "
 
 Sink = Literal["kafka", "parquet", "delta"]
@@ -96,20 +95,6 @@ class Streaming:
         insert = f"insert into {APPENDED} select * from {STAGING}"  # noqa: S608
         return self._run(backlog, writer, batch_size, insert)
 
-    def accumulate(self, backlog: Backlog, writer: Writer, batch_size: int) -> list[float]:
-        """Sums and numbers by account into an empty table TOTALS."""
-        make(self._url, {TOTALS: f"{_TOTALS}, primary key (account)", STAGING: _TOTALS})
-        insert = (
-            f"insert into {TOTALS} as t select * from {STAGING} on conflict (account) do update "  # noqa: S608
-            "set score_sum = t.score_sum + excluded.score_sum, n = t.n + excluded.n"
-        )
-        return self._run(backlog, writer, batch_size, insert, totals=True)
-
-    def upsert(self, backlog: Backlog, writer: Writer, batch_size: int) -> list[float]:
-        """The last record of each id into an empty table LATEST; a micro-batch must not have an id twice."""
-        make(self._url, {LATEST: f"{PLAIN_COLUMNS}, primary key (id)", STAGING: PLAIN_COLUMNS})
-        return self._run(backlog, writer, batch_size, upsert_of(LATEST, STAGING))
-
     def send(self, backlog: Backlog, sink: Sink, target: str) -> float:
         """Every record into a sink of its own, a topic or a directory; seconds."""
         (seconds,) = self._answer(
@@ -117,11 +102,11 @@ class Streaming:
         )
         return seconds
 
-    def _run(self, backlog: Backlog, writer: Writer, batch_size: int, insert: str, totals: bool = False) -> list[float]:
+    def _run(self, backlog: Backlog, writer: Writer, batch_size: int, insert: str) -> list[float]:
         """The moments; RuntimeError that names the log."""
         make(self._url, {CONTROL: "last_batch bigint not null"})
         of = backlog.topic, backlog.form, backlog.cap
-        request = _Request(self._kafka, self._url, *of, writer, batch_size, insert, totals, str(self._home))
+        request = _Request(self._kafka, self._url, *of, writer, batch_size, insert, str(self._home))
         ends = self._answer(request)
         if len(ends) != len(backlog.plans):
             raise RuntimeError(f"{len(ends)} micro-batches, not {len(backlog.plans)}")
@@ -137,14 +122,6 @@ class Streaming:
         raise RuntimeError(f"the streaming driver ended; see {self._log}")
 
 
-def upsert_of(target: str, rows: str) -> str:
-    """The bare statement that puts rows with other ids each into a target."""
-    columns = ("account", "amount", "score", "kind", "_partition", "_offset")
-    changes = ", ".join(f"{name} = excluded.{name}" for name in columns)
-    # Both are names of this package's own tables.
-    return f"insert into {target} select * from {rows} on conflict (id) do update set {changes}"  # noqa: S608
-
-
 @dataclass(frozen=True)
 class _Request:
     """What the driver is asked: a query over everything that waits."""
@@ -157,7 +134,6 @@ class _Request:
     writer: Writer
     batch_size: int
     insert: str
-    totals: bool
     home: str
 
 
@@ -229,8 +205,6 @@ def _send(spark: Any, request: _Sent) -> list[float]:
 
 def _stream(spark: Any, request: _Request) -> list[float]:
     """One query over everything that waits."""
-    from pyspark.sql import functions as F
-
     records = _records(spark, request)
     spark.conf.set("spark.sql.execution.arrow.maxRecordsPerBatch", request.batch_size)
     ends: list[float] = []
@@ -238,9 +212,6 @@ def _stream(spark: Any, request: _Request) -> list[float]:
     conn.execute(sql.SQL("insert into {} values (-1)").format(sql.Identifier(CONTROL)))
 
     def write(batch: Any, batch_id: int) -> None:
-        if request.totals:
-            grouped = batch.groupBy("account")
-            batch = grouped.agg(F.sum("score").alias("score_sum"), F.count(F.lit(1)).alias("n"))
         if request.writer == "jdbc":
             jdbc = batch.write.format("jdbc").options(**_jdbc(request.ledger_url)).option("dbtable", STAGING)
             if request.form == "wide":

@@ -12,7 +12,6 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
-from confluent_kafka import Producer
 from deltalake import DeltaTable
 from pyiceberg.catalog.sql import SqlCatalog
 
@@ -20,19 +19,12 @@ from benchmarks.backlog import COLUMNS, Backlog
 from benchmarks.bench import Aim, Bench, Contestant, Figures, Work
 from benchmarks.drain import drained
 from benchmarks.streaming import Sink
-from ratchet import Append, DeltaLake, Files, Iceberg, Json, KafkaTopic
+from ratchet import Append, DeltaLake, Files, Iceberg
 from ratchet.destinations.port import Destination
 from ratchet.errors import StageMismatch
-from ratchet.formats.port import Use
-from ratchet.formats.unwrapping import decoder_of
-from ratchet.ledger.work import OffsetRange
 from ratchet.protocol.delivery.deliver import Open
-from ratchet.source.fetch.reader import ColumnarSource
-from ratchet.source.kafka import Kafka
 
-_SENT = "bench_sent_"
-"""Topics that are sent to begin so; producers that stay warm ask for them as long as they are used."""
-RATCHET, STREAMING, LOOP, ALONE = "ratchet", "Structured Streaming", "a bare loop", "ratchet, no destination"
+RATCHET, STREAMING, ALONE = "ratchet", "Structured Streaming", "ratchet, no destination"
 
 
 def _measure(sink: Sink | None, work: Callable[[Bench, Backlog], dict[str, float]], bench: Bench) -> Figures:
@@ -40,12 +32,7 @@ def _measure(sink: Sink | None, work: Callable[[Bench, Backlog], dict[str, float
     contestants: list[Contestant] = [partial(work, bench), partial(_alone, bench)]
     if sink is not None:
         contestants.append(partial(_streaming, bench, sink))
-    if sink == "kafka":
-        contestants.append(partial(_loop, bench))
-    figures = bench.alternate(bench.backlog(bench.records), contestants)
-    with Kafka(bench.stack.kafka) as client:
-        client.admin.delete_topics([topic for topic in client.admin.list_topics() if topic.startswith(_SENT)])
-    return figures
+    return bench.alternate(bench.backlog(bench.records), contestants)
 
 
 def _alone(bench: Bench, backlog: Backlog) -> dict[str, float]:
@@ -57,13 +44,6 @@ def _drained(bench: Bench, backlog: Backlog, to: Destination, by: str = "") -> d
     opens: Open = lambda destination, owner: destination.open(owner, by)  # noqa: E731
     seconds, _ = drained(bench.stack, backlog, Append("bench_sent", columns=COLUMNS, to=to), opens=opens)
     return {RATCHET: seconds}
-
-
-def _kafka(bench: Bench, backlog: Backlog) -> dict[str, float]:
-    topic = _topic(bench)
-    took = _drained(bench, backlog, KafkaTopic(topic, key="account"), json.dumps(bench.stack.kafka))
-    _check(_of_topic(bench, topic), backlog)
-    return took
 
 
 def _parquet(bench: Bench, backlog: Backlog) -> dict[str, float]:
@@ -93,54 +73,10 @@ def _iceberg(bench: Bench, backlog: Backlog) -> dict[str, float]:
 
 
 def _streaming(bench: Bench, sink: Sink, backlog: Backlog) -> dict[str, float]:
-    if sink == "kafka":
-        topic = _topic(bench)
-        seconds = bench.driver.send(backlog, sink, topic)
-        found = _of_topic(bench, topic)
-    else:
-        place = _place(bench)
-        seconds = bench.driver.send(backlog, sink, str(place))
-        found = _of_delta(place) if sink == "delta" else _of_streaming(place)
-    _check(found, backlog)
+    place = _place(bench)
+    seconds = bench.driver.send(backlog, sink, str(place))
+    _check(_of_delta(place) if sink == "delta" else _of_streaming(place), backlog)
     return {STREAMING: seconds}
-
-
-def _loop(bench: Bench, backlog: Backlog) -> dict[str, float]:
-    """Values as they are, in transactions of as many records; nothing is decoded, and no key is found."""
-    topic = _topic(bench)
-    producer = Producer(
-        {
-            "bootstrap.servers": bench.stack.kafka["bootstrap.servers"],
-            "transactional.id": f"bench-loop-{time.time_ns()}",
-            "compression.type": "lz4",
-            "linger.ms": 20,
-            "queue.buffering.max.messages": 1_000_000,
-        }
-    )
-    producer.init_transactions()
-    started = time.monotonic()
-    for ranges in backlog.plans:
-        producer.begin_transaction()
-        for batch in ColumnarSource(bench.stack.kafka).read(ranges):
-            for value in batch.column("_value").to_pylist():
-                while True:
-                    try:
-                        producer.produce(topic, value)
-                        break
-                    except BufferError:
-                        producer.poll(0.1)
-        producer.commit_transaction()
-    seconds = time.monotonic() - started
-    _check(_of_topic(bench, topic), backlog)
-    return {LOOP: seconds}
-
-
-def _topic(bench: Bench) -> str:
-    """A new one."""
-    topic = f"{_SENT}{time.time_ns()}"
-    with Kafka(bench.stack.kafka) as client:
-        client.admin.create_topics({topic: {"num_partitions": 4, "replication_factor": 1}}, wait_for_metadata=True)  # pyright: ignore[reportCallIssue]: outdated stubs
-    return topic
 
 
 def _place(bench: Bench) -> Path:
@@ -148,15 +84,6 @@ def _place(bench: Bench) -> Path:
     place = bench.stack.home / "sent"
     shutil.rmtree(place, ignore_errors=True)
     return place
-
-
-def _of_topic(bench: Bench, topic: str) -> pa.Table:
-    with Kafka(bench.stack.kafka) as client:
-        stable = client.offsets(topic).stable
-        ranges = [OffsetRange(topic, partition, 0, until) for partition, until in stable.items() if until]
-        decoder = decoder_of(Json(COLUMNS), Use())
-        read = [decoder.decode(b.column("_value")).columns for b in ColumnarSource(bench.stack.kafka).read(ranges)]
-    return pa.Table.from_batches(read)
 
 
 def _of_delta(place: Path) -> pa.Table:
@@ -179,12 +106,6 @@ def _check(found: pa.Table, backlog: Backlog) -> None:
 
 
 _SERVERS = frozenset({"postgres", "kafka", "connect"})
-KAFKA = Work(
-    "Kafka to Kafka",
-    _SERVERS,
-    partial(_measure, "kafka", _kafka),
-    (Aim(RATCHET, "times as fast as", 1, STREAMING), Aim(RATCHET, "times as fast as", 0.7, LOOP)),
-)
 PARQUET = Work(
     "Kafka to Parquet",
     _SERVERS,

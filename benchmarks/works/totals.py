@@ -13,12 +13,11 @@ from benchmarks.bench import Aim, Bench, Figures, Work
 from benchmarks.drain import drained
 from benchmarks.end_to_end.cpu import MACHINE, OTHER, CpuMeter
 from benchmarks.table import check_same, check_sums, renew, spec_of
-from benchmarks.works.upsert import latest
 from ratchet import Accumulate, First, Upsert
 
 PARENTS = {
     "First": First("bench_parent", key="id bigint", columns=COLUMNS.removeprefix("id bigint, ")),
-    "Upsert": latest("bench_parent"),
+    "Upsert": Upsert("bench_parent", key="id bigint", columns=COLUMNS.removeprefix("id bigint, "), order="score"),
     # The account scatters a transaction's keys over the index.
     "Composite Upsert": Upsert(
         "bench_parent", key="account string, id bigint", columns="amount double, score int, kind string", order="score"

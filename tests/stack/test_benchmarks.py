@@ -41,11 +41,9 @@ def test_every_curve_is_measured_and_drawn():
 @pytest.mark.parametrize(
     "works",
     [
-        "append",
-        "upsert,accumulate,sinks",
         "commit,view,revision",
         "totals",
-        "avro,kafka,parquet,delta,iceberg",
+        "avro,parquet,delta,iceberg",
         "direct,executors,serial",
     ],
 )
