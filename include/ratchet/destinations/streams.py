@@ -6,6 +6,7 @@ from collections.abc import Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Any
 
 import psycopg
@@ -34,8 +35,7 @@ class Chunk:
 
 def join(streams: Sequence[Stream], rows: Sequence[Sequence[bytes]]) -> Chunk:
     """Build a chunk from rows that have one value for each stream."""
-    columns = zip(*rows, strict=True)
-    return Chunk(len(rows), [each.separator.join(values) for each, values in zip(streams, columns, strict=True)])
+    return Chunk(len(rows), [each.separator.join(map(itemgetter(at), rows)) for at, each in enumerate(streams)])
 
 
 def read_rows(

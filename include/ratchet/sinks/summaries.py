@@ -1,6 +1,6 @@
 """Summarizes the BRIN indexes of Append sinks between autovacuum runs.
 
-A replay's DELETE reads every block that has no summary, which includes the rows of the replays before it.
+A replay's DELETE and a delivery read every block that has no summary, including those of other transactions.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from sqlalchemy.exc import DBAPIError
 
 from ratchet.errors import LedgerUnreachable, Locked
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.work import Relation
 from ratchet.sinks.append import Append
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
@@ -25,9 +26,15 @@ _SUMMARIZE = text("""
 
 
 def summarize(ledger: Ledger, spec: Pipeline) -> None:
+    """Summarize the new blocks of each Append."""
+    for sink in sinks_of(spec):
+        if isinstance(sink, Append):
+            summarize_table(ledger, sink.home)
+
+
+def summarize_table(ledger: Ledger, table: Relation) -> None:
     """Summarize new blocks. A table that is being vacuumed, or that another role owns, is left to autovacuum."""
-    for schema, name in (sink.home for sink in sinks_of(spec) if isinstance(sink, Append)):
-        with suppress(DBAPIError, LedgerUnreachable, Locked), ledger.begin() as conn:
-            # Waiting until deadlock_timeout would cancel an autovacuum.
-            conn.exec_driver_sql("set local lock_timeout = '1ms'")
-            conn.execute(_SUMMARIZE, {"schema": schema, "name": name})
+    with suppress(DBAPIError, LedgerUnreachable, Locked), ledger.begin() as conn:
+        # Waiting until deadlock_timeout would cancel an autovacuum.
+        conn.exec_driver_sql("set local lock_timeout = '1ms'")
+        conn.execute(_SUMMARIZE, {"schema": table[0], "name": table[1]})

@@ -137,10 +137,16 @@ def _varint_sizes(numbers: Integers) -> Integers:
 
 def _varints(numbers: Integers) -> ByteArray:
     """Encode numbers as zigzag varints. No number is below -1."""
-    zigzag, sizes = (numbers << 1) ^ (numbers >> 63), _varint_sizes(numbers)
-    width = int(sizes.max())
-    digits, used = np.empty((len(numbers), width), np.uint8), np.empty((len(numbers), width), np.bool_)
+    # No length reaches 2^31, and narrow integers are faster.
+    narrow = numbers.astype(np.int32)
+    rest = ((narrow << 1) ^ (narrow >> 31)).view(np.uint32)
+    narrowest, width = (max(1, -(-int(each).bit_length() // 7)) for each in (rest.min(), rest.max()))
+    digits = np.empty((len(numbers), width), np.uint8)
     for place in range(width):
-        digits[:, place] = (zigzag >> 7 * place) & 0x7F | (sizes > place + 1) << 7
-        used[:, place] = sizes > place
-    return arrays.from_buffer(digits[used], np.concatenate([[0], np.cumsum(sizes)]))
+        digits[:, place] = rest.astype(np.uint8) | (rest > 0x7F).view(np.uint8) * np.uint8(0x80)
+        rest = rest >> 7
+    if narrowest == width:
+        return arrays.from_buffer(digits.ravel(), np.arange(0, digits.size + 1, width))
+    used = digits != 0
+    used[:, 0] = True
+    return arrays.from_buffer(digits[used], np.concatenate([[0], np.cumsum(_varint_sizes(numbers))]))

@@ -32,14 +32,14 @@ def from_list(values: Sequence[bytes | str | None]) -> ByteArray:
 
 def scalar(value: bytes | None) -> pa.Scalar:
     """Return a value as an argument for Arrow's compute functions."""
-    return from_list([value])[0]
+    return (pa.nulls(1, pa.large_binary()) if value is None else from_buffer(value, np.array([0, len(value)])))[0]
 
 
 def to_buffer(values: ByteArray) -> tuple[Octets, Integers]:
     """Return the concatenated values and their offsets, which start at zero."""
     _, offset_buffer, data = values.buffers()
     offsets = np.frombuffer(offset_buffer, np.int64, len(values) + 1, 8 * values.offset)
-    return np.frombuffer(data, np.uint8)[offsets[0] : offsets[-1]], offsets - offsets[0]
+    return np.frombuffer(data, np.uint8)[offsets[0] : offsets[-1]], offsets - offsets[0] if offsets[0] else offsets
 
 
 def is_valid(values: pa.Array) -> Mask:
@@ -57,7 +57,8 @@ def first_null(values: ByteArray) -> int | None:
 
 def lengths(values: ByteArray) -> Integers:
     """Return the length of each value, and -1 for null."""
-    return np.where(is_valid(values), np.diff(to_buffer(values)[1]), -1)
+    sizes = np.diff(to_buffer(values)[1])
+    return np.where(is_valid(values), sizes, -1) if values.null_count else sizes
 
 
 def from_numpy(values: npt.NDArray[Any], kind: pa.DataType, valid: Mask | None = None) -> pa.Array:

@@ -34,7 +34,7 @@ def encode_objects(
     parts: Parts = []
     for name, column in zip(names or [column.name for column in fields], fields, strict=True):
         parts += [f'{"," if parts else start}"{name}":'.encode(), *_json(column.type, rows[column.name])]
-    return arrays.concatenate(*parts, b"}")
+    return _join([*parts, b"}"], rows.num_rows)
 
 
 def encode_key(kind: types.Type, values: pa.Array) -> ByteArray:
@@ -42,14 +42,22 @@ def encode_key(kind: types.Type, values: pa.Array) -> ByteArray:
     return values.cast(pa.large_binary()) if kind == types.BINARY else _text(kind, values)
 
 
+def _join(parts: Parts, count: int) -> ByteArray:
+    if all(isinstance(part, bytes) for part in parts):
+        return pa.repeat(arrays.scalar(b"".join(parts)), count)
+    return arrays.concatenate(*parts)
+
+
 def _json(kind: types.Type, values: pa.Array) -> Parts:
     parts: Parts
     match kind:
         case _ if values.null_count == len(values):
-            return [pa.repeat(arrays.scalar(b"null"), len(values))]
+            return [b"null"]
+        case types.Integer() if not values.null_count and ((numbers := arrays.to_numpy(values)) == numbers[0]).all():
+            return [str(numbers[0]).encode()]
         case types.Array(element) if pa.types.is_nested(values.type):
             offsets = np.append(0, np.cumsum(values.value_lengths().fill_null(0).to_numpy()))
-            lists = pa.LargeListArray.from_arrays(offsets, arrays.concatenate(*_json(element, values.flatten())))
+            lists = pa.LargeListArray.from_arrays(offsets, _join(_json(element, values.flatten()), int(offsets[-1])))
             parts = [b"[", pc.binary_join(lists, arrays.scalar(b",")), b"]"]
         case types.String():
             parts = [b'"', _escape(_cast(values)), b'"']

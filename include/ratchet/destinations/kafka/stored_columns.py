@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 from psycopg import sql
 
@@ -36,19 +38,19 @@ class _FixedWidth:
     arrow_type: pa.DataType
     epoch: int = 0
 
-    def stream(self, name: str) -> Stream:
+    def expression(self, name: str) -> Expression:
         names, zero = map(sql.Identifier, (self.send_function, name)), bytes(np.dtype(self.dtype).itemsize)
-        return Stream(sql.SQL("coalesce({}({}), {})").format(*names, zero))
+        return sql.SQL("coalesce({}({}), {})").format(*names, zero)
 
-    def decode(self, data: bytes, valid: Mask | None) -> pa.Array:
-        values = np.frombuffer(data, f">{self.dtype}").astype(self.dtype)
+    def decode(self, sent: npt.NDArray[Any], valid: Mask | None) -> pa.Array:
+        values = sent.astype(self.dtype)
         return arrays.from_numpy(values + self.epoch if self.epoch else values, self.arrow_type, valid)
 
 
 class StoredColumns:
     """The streams for some columns, and their decoder. The session's client encoding must be UTF-8.
 
-    Each column has one stream. Further streams hold bit masks with the nulls of the columns of fixed width.
+    The first stream has bit masks of nulls and the values of fixed width, and each text has a stream of its own.
     """
 
     def __init__(self, columns: Sequence[Column], computed: Mapping[str, Expression]):
@@ -60,23 +62,25 @@ class StoredColumns:
         # A deleted key has nulls even in columns that are declared not null.
         nullable = [each.name for each in columns if each.name in self._fixed and each not in (SOURCE, *POSITION)]
         self._masks = [nullable[at : at + _MASK_BITS] for at in range(0, len(nullable), _MASK_BITS)]
+        dtypes = [*("i8" for _ in self._masks), *(form.dtype for form in self._fixed.values())]
+        self._record = np.dtype([("", f">{dtype}") for dtype in dtypes])
+        fixed = [*map(_null_mask, self._masks), *(form.expression(name) for name, form in self._fixed.items())]
         self.streams = [
-            *map(_mask_stream, self._masks),
-            *(form.stream(name) for name, form in self._fixed.items()),
+            Stream(_concatenate(fixed)),
             *(Stream(sql.SQL("coalesce(textsend({}), {})").format(text, _NULL), _SEPARATOR) for text in texts.values()),
         ]
 
     def decode(self, chunk: Chunk) -> pa.RecordBatch:
         """Return the rows of a chunk of `streams`."""
-        data = iter(chunk.data)
+        records = np.frombuffer(chunk.data[0], self._record)
+        fixed = (records[name] for name in self._record.names or ())
         valid: dict[str, Mask] = {}
         for names in self._masks:
-            masks = np.frombuffer(next(data), ">i8").astype(np.int64)
+            masks = next(fixed).astype(np.int64)
             any_null = int(np.bitwise_or.reduce(masks))
             valid |= {name: masks & (1 << bit) == 0 for bit, name in enumerate(names) if any_null & (1 << bit)}
-        columns = {name: form.decode(next(data), valid.get(name)) for name, form in self._fixed.items()}
-        for name in self._texts:
-            texts = _split(next(data))
+        columns = {name: form.decode(next(fixed), valid.get(name)) for name, form in self._fixed.items()}
+        for name, texts in zip(self._texts, map(_split, chunk.data[1:]), strict=True):
             columns[name] = _from_hex(texts) if name in self._binary else texts.view(pa.large_string())
         return pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
 
@@ -112,11 +116,17 @@ def _text(column: Column) -> Expression:
             return sql.SQL("{}::text").format(name)
 
 
-def _mask_stream(names: Sequence[str]) -> Stream:
+def _concatenate(parts: Sequence[Expression]) -> Expression:
+    """Concatenate by halves, because a chain would copy the first bytes once for each column."""
+    half = len(parts) // 2
+    return sql.SQL("({} || {})").format(_concatenate(parts[:half]), _concatenate(parts[half:])) if half else parts[0]
+
+
+def _null_mask(names: Sequence[str]) -> Expression:
     nulls = [sql.SQL("{} is null").format(sql.Identifier(name)) for name in names]
     bits = (sql.SQL("({})::int * {}::bigint").format(is_null, 1 << bit) for bit, is_null in enumerate(nulls))
     mask = sql.SQL("case when {} then int8send({}) else {} end")
-    return Stream(mask.format(sql.SQL(" or ").join(nulls), sql.SQL(" + ").join(bits), bytes(8)))
+    return mask.format(sql.SQL(" or ").join(nulls), sql.SQL(" + ").join(bits), bytes(8))
 
 
 def _split(data: bytes) -> ByteArray:

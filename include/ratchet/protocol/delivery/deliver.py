@@ -13,6 +13,7 @@ from typing import Literal, cast
 from sqlalchemy import func, select, update
 
 from ratchet.destinations import send_lock
+from ratchet.destinations.content import Change
 from ratchet.destinations.direct import Publisher, Staged
 from ratchet.destinations.port import Destination, Mark, Outside, Owner, Presence, Reach, Undecided, missing_table
 from ratchet.errors import (
@@ -38,11 +39,14 @@ from ratchet.protocol.delivery.refused_row import identify
 from ratchet.protocol.delivery.report import DeliveryReport
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.port import Sink
+from ratchet.sinks.summaries import summarize_table
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import command_for
 
 SEARCH_SECONDS = 30
 """The search for a refused row stops this long after the failed delivery began."""
+_SUMMARIZE_ROWS = 100_000
+"""Commits of this size fill a table faster than autovacuum summarizes its index."""
 _VARYING = re.compile(r"\b\w*\d\w*")
 
 Open = Callable[[Destination, Owner], Reach]
@@ -308,6 +312,8 @@ def _deliver_next(
         if pending is None:
             return None
         to, change = pending
+        if isinstance(change, Change) and change.rows >= _SUMMARIZE_ROWS:
+            summarize_table(ledger, change.relation)
         if not isinstance(change, Staged) and not client.apply(at, to, report.track(change)):
             return False
     if isinstance(change, Staged) and not _publish(ledger, cast(Publisher, client), target, at, to, change):
