@@ -23,11 +23,12 @@ from ratchet.spec.types import Binary, String, is_scalar
 
 MIN_ROWS = 5_000
 """Fewer rows are sorted, which saves queries."""
-_GROUP_OFFSETS = 1_024
+_GROUP_OFFSETS = 800
+"""Their addresses fit into 8 KiB, and PostgreSQL's buffers grow by doubling."""
 _FETCH_GROUPS = 500
 _SETTINGS = (
     "set local enable_seqscan = off; set local enable_sort = off; set local jit = off; "
-    "set local work_mem = '64MB'; set local hash_mem_multiplier = 1"
+    "set local work_mem = '128MB'; set local hash_mem_multiplier = 1"
 )
 """The planner expects one group per row, so it would sort the rows and compile the query."""
 _VALUE_BYTES = 8

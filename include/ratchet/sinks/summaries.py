@@ -22,6 +22,7 @@ _SUMMARIZE = text("""
     from pg_index i join pg_class c on c.oid = i.indexrelid join pg_am a on a.oid = c.relam
     where i.indrelid = to_regclass(quote_ident(:schema) || '.' || quote_ident(:name))
         and a.amname = 'brin' and pg_has_role(c.relowner, 'usage')
+        and not exists (select from pg_locks where relation = i.indrelid and mode = 'ShareUpdateExclusiveLock')
 """)
 
 
