@@ -116,6 +116,16 @@ def test_truncation_is_reported_until_the_reload_is_complete(mirror):
     assert table.causes() == [] and table.values() == {}, "an empty table has no snapshot to wait for"
 
 
+@pytest.mark.parametrize("next_lsn", [7, 8])
+def test_snapshot_that_began_before_a_reload_does_not_complete_it(mirror, next_lsn):
+    table, rows = mirror(), {2: 2, 3: 3}
+    first, last = table.snapshot(rows, {"lsn": 7})
+    assert table.causes(table.event("c", 1, 1), table.event("t"), first) == ["truncated"]
+    table.follow()
+    assert table.causes(last) == ["awaiting_snapshot"] and table.values() == {3: 3}
+    assert table.causes(*table.snapshot(rows, {"lsn": next_lsn})) == [] and table.values() == rows
+
+
 def test_replay_for_another_sink_does_not_complete_a_reload(mirror):
     table = mirror(flat=True)
     table.causes(*table.snapshot({1: 1}))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from functools import cache
 from itertools import chain
 
@@ -23,7 +24,7 @@ from ratchet.protocol.eligibility import Offsets
 from ratchet.protocol.failures import first_line
 from ratchet.protocol.offsets import route_rules
 from ratchet.spec.pipeline import Pipeline
-from ratchet.values.sightings import Point, Sightings, add
+from ratchet.values.sightings import Kind, Point, Sightings, Sign, add
 
 SECONDS = 10.0
 """The default time for scanning a pipeline's tables."""
@@ -58,9 +59,9 @@ def source_differences(
 
     results: list[SourceDifference] = []
     for mirror in _mirrors(conn, spec, line, stored):
-        is_reloaded = mirror.sink.name in reloaded and mirror.source.begin == "unread"
+        start = reloaded.get(mirror.sink.name) if mirror.source.begin == "unread" else None
         checks = chain(
-            rows.unfinished_reload(mirror, replaced, is_read) if is_reloaded else (),
+            rows.unfinished_reload(_since(start.first_txid, mirror, stored), replaced, is_read) if start else (),
             rows.shortened_keys(mirror),
             rows.truncations(mirror),
             column_differences(mirror),
@@ -81,6 +82,21 @@ def _mirrors(conn: Connection, spec: Pipeline, line: Line, stored: Mapping[str, 
                 by_topic.setdefault(number_of(partition), {}).setdefault(sign, {})[partition] = span
         for number, of_topic in sorted(by_topic.items()):
             yield Mirror(conn, spec, source, sink, line.topics.names[number], number, of_topic, is_complete)
+
+
+def _since(txid: int, mirror: Mirror, stored: Mapping[str, mirrors.History]) -> Mirror:
+    """Leave out the snapshots that began before a reloaded sink's first transaction, since it lacks their start."""
+
+    def points(sign: Sign) -> set[Point]:
+        spans = (each for history in stored.values() for each in history.signs.get(sign, {}).items())
+        return {point for partition, span in spans if number_of(partition) == mirror.topic_number for point in span}
+
+    def is_partial(sign: Sign) -> bool:
+        # Two snapshots of an idle source have the same log position, and only their ends tell them apart.
+        is_single = sign.kind is Kind.SNAPSHOT and len(points(Sign(Kind.SNAPSHOT_END, sign.detail))) == 1
+        return is_single and min(points(sign)).txid < txid
+
+    return replace(mirror, signs={sign: spans for sign, spans in mirror.signs.items() if not is_partial(sign)})
 
 
 def _within(deadline: float | None, mirror: Mirror, checks: Iterator[SourceDifference]) -> Iterator[SourceDifference]:
