@@ -73,6 +73,13 @@ def test_first_restates_only_the_duplicates_that_gain_or_lose_a_key(load):
     assert restated(shop) == [1, 14]
 
 
+def test_pending_restatement_is_named_in_a_longer_calendar(load):
+    shop = load()
+    shop.replay(1)
+    shop.deploy(pipeline(close=Periods("at", every="week", lateness=timedelta(0))))
+    assert restated(shop) == [1]
+
+
 def test_destination_that_missed_a_replay(load, tmp_path):
     lake = Files(str(tmp_path))
     shop = load(sinks=[Append("sales", columns=COLUMNS, to=lake)])

@@ -73,6 +73,9 @@ def _names(state: PeriodState, events: Sequence[RowMapping]) -> list[str] | None
     for start, until in {(each["from_time"] or state.earliest, each["until_time"]) for each in events}:
         if start is None:
             return None
+        if state.closed_until and calendar.start_of(until) < until < state.closed_until:
+            # The event was recorded under another calendar.
+            until = min(calendar.end_of(until), state.closed_until)
         starts.update(islice(calendar.starts(start, until), MAX_LISTED + 1))
         if len(starts) > MAX_LISTED:
             return None
