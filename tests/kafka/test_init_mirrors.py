@@ -152,11 +152,19 @@ def test_schemaless_rows_need_a_deletion_or_a_choice(source):
     source.publish(source.events("bare", "marker"), "marked", sampled=2)
     source.publish(source.events("bare", "tombstone"), "deleted")
     source.publish(source.events("bare", "tombstone"), sampled=2)
-    with pytest.raises(SettingsError, match="--sink upsert"):
-        source.init(routes=False)
     assert re.findall(r"\.(\w+) is left out.*--sink upsert", source.init(code=3).stderr) == ["t"]
     paste(source, "shop", source.init("--sink", "upsert").stdout)
     assert list(source.tables().values()) == [[{"no": 1, "total": "BOI=", "day": 10}]] * 3
+
+
+@pytest.mark.parametrize("converter", ["json", "bare", "text"])
+def test_events_that_share_a_key_are_all_kept(source, converter):
+    payments = [{"no": 1, "amount": 5}, {"no": 1, "amount": 7}]
+    key = "Struct{no=1}" if converter == "text" else source.encode(converter, KEY, {"no": 1})
+    source.publish((key, source.encode(converter, struct(no=INT, amount=INT), each)) for each in payments)
+    output = source.init(routes=False).stderr
+    assert source.table() == payments
+    assert "WARNING" in output and "--sink append" in output
 
 
 @pytest.mark.parametrize(("converter", "style"), [("json", "envelope"), ("avro", "tombstone")])
@@ -203,22 +211,26 @@ def test_a_chosen_key_must_be_the_scalar_key(source):
 
 
 @pytest.mark.parametrize(
-    ("events", "reason"),
+    ("events", "reason", "has_rows"),
     [
-        (lambda source: source.events(key="Struct{{no={}}}".format), "key.converter"),
-        (lambda _: [("Struct{no=1}", {"no": 1})], "key.converter"),
-        (lambda source: source.events(style="marker", key=lambda _: None), "message.key.columns"),
-        (lambda source: source.events(key=lambda _: b"\0\0\0\0\1\2"), "--registry"),
-        (lambda source: source.events(key=lambda _: b"\0\0\0\0\1\0\x08\1"), "by hand"),
-        (lambda _: [(None, change(None, "t"))], "No sampled change event has a row"),
-        (lambda _: [(None, {"database": "d", "type": "insert", "data": {"no": 1}})], "Maxwell"),
+        (lambda source: source.events(key="Struct{{no={}}}".format), "key.converter", True),
+        (lambda _: [("Struct{no=1}", {"no": 1})], "key.converter", False),
+        (lambda source: source.events(style="marker", key=lambda _: None), "message.key.columns", True),
+        (lambda source: source.events(key=lambda _: b"\0\0\0\0\1\2"), "--registry", True),
+        (lambda source: source.events(key=lambda _: b"\0\0\0\0\1\0\x08\1"), "by hand", True),
+        (lambda _: [(None, change(None, "t"))], "No sampled change event has a row", False),
+        (lambda _: [(None, {"database": "d", "type": "insert", "data": {"no": 1}})], "Maxwell", False),
     ],
 )
-def test_unusable_topics_are_explained(source, events, reason):
+def test_unusable_topics_are_explained(source, events, reason, has_rows):
     source.publish(events(source))
     assert re.search(f"is left out.*{reason}.*--sink append", source.init(code=3).stderr)
-    with pytest.raises(SettingsError, match=reason):
-        source.init(routes=False)
+    single = "init", "single", "--topic", f"{source.prefix}.t", "--yes"
+    if has_rows:
+        with pytest.raises(SettingsError, match=reason):
+            source.run(*single)
+    else:
+        assert re.search(f"WARNING.*{reason}", source.run(*single).stderr)
     source.init("--sink", "append")
     assert len(source.table()) == sum(each.value is not None for each in source.records)
 

@@ -119,9 +119,7 @@ def init(
     summary, values = sample.summary, list(sample.numbered("value").values())
     inferred = infer(sample, choices)
     if inferred.doubt and not sink:
-        if yes and not columns:
-            raise SettingsError(inferred.doubt)
-        print_lines([inferred.doubt], err=True)
+        print_lines(["WARNING: the spec gets an Append, which is no mirror. " * yes + inferred.doubt], err=True)
         sink = ask(f"Sink ({', '.join(SINKS)})", "--sink", sink, SINKS[0])
         inferred = infer(sample, replace(choices, sink=sink))
     print_lines(map(printable, inferred.notes), err=True)

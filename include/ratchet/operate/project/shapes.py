@@ -84,8 +84,7 @@ def _classify_unmarked(sample: Sample, choices: Choices, log: Shape) -> Shape:
     # Debezium's own schemas describe transactions, heartbeats and schema changes.
     is_keyed = bool(keys.repeated) and not name.startswith("io.debezium.")
     is_chosen = choices.sink == "upsert" and not choices.key and bool(sample.numbered("key"))
-    is_row = is_keyed and is_connect and keys.is_structured
-    if sample.compacted or sample.has_tombstones or is_flattened or is_row or is_chosen:
+    if sample.compacted or sample.has_tombstones or is_flattened or is_chosen:
         notes = (_TABLE,) if sample.has_tombstones else (_TABLE, _NO_TOMBSTONES)
         notes += () if sample.compacted or choices.sink else (AS_LOG,)
         return replace(log, deletions="tombstone", notes=notes, is_connect=is_connect or is_flattened)
