@@ -327,6 +327,10 @@ class Oracle:
     def records_of(self, txid: int) -> list[Position]:
         return [position for position in self.db.plans[txid] if position not in self.db.kept.erased]
 
+    def has_undecodable_rows(self, txid: int) -> bool:
+        """Whether a simulated fix has loaded a record that the real format rejects, so that a scan cannot date it."""
+        return any(self.db.committed.get(at) and record(self.db.salt, 0, at) is None for at in self.records_of(txid))
+
     def may_backfill(self, txid: int, day: int) -> bool:
         return spans_day(self.db.plans[txid], day)
 

@@ -438,6 +438,7 @@ class Operator(Deployment):
             requested |= covered
             is_limited = self.progress.pruned or self.db.lost or self.progress.paused_behind is not None
             is_limited = is_limited or not all(map(self.can_revise, self.db.kept.unmeasured))
+            is_limited = is_limited or any(map(self.oracle.has_undecodable_rows, self.db.kept.unmeasured))
             may_fail = is_limited or self._run_may_fail() or not all(link.attached for link in self.db.links.values())
             with self._refusal(may_fail):
                 outcome = self.run_backfill(day, since)
