@@ -31,7 +31,7 @@ class Decoded:
     - `beside` maps every other column to the field names seen where its field was expected.
     - `cut` counts truncated timestamps.
     - `deleted` marks the rows that are deletions, if the format `deletes`.
-    - `traits` pairs the index of each change event with what it shows about its source. Other formats have none.
+    - `traits` pairs what change events show about their source with their indexes. Other formats have none.
     """
 
     columns: pa.RecordBatch
@@ -41,7 +41,7 @@ class Decoded:
     beside: Mapping[str, frozenset[str]] = field(default_factory=dict[str, frozenset[str]])
     cut: int = 0
     deleted: pa.BooleanArray | None = None
-    traits: Sequence[tuple[int, Hashable]] = field(default=(), compare=False, repr=False)
+    traits: Sequence[tuple[Hashable, list[int]]] = field(default=(), compare=False, repr=False)
 
 
 class Decoder(Protocol):

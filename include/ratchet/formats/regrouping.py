@@ -38,7 +38,7 @@ def merge(parts: Sequence[Part], count: int, rejected: Mapping[int, str] | None 
         {name: names for each in results for name, names in each.beside.items() if name not in found},
         sum(each.cut for each in results),
         None if results[0].deleted is None else pa.concat_arrays([each.deleted for each in results]).take(order),
-        [(numbers[index], traits) for decoded, numbers in parts for index, traits in decoded.traits],
+        [(traits, [numbers[i] for i in indexes]) for decoded, numbers in parts for traits, indexes in decoded.traits],
     )
 
 

@@ -12,7 +12,7 @@ from ratchet.formats.connect.config import Settings
 from ratchet.formats.connect.producers import is_change_event
 from ratchet.formats.connect.records import parser
 from ratchet.formats.connect.schema import Schema
-from ratchet.formats.connect.signs import of_flattened
+from ratchet.formats.connect.signs import grouped, of_flattened
 from ratchet.formats.json.paths import path_of, paths_of
 from ratchet.formats.objects import shown
 from ratchet.formats.port import Decoded, NoRow, Use
@@ -46,8 +46,7 @@ class ConnectDecoder:
         decoded = self._rows.decoded([each if isinstance(each, NoRow) else self._checked(each) for each in records])
         if self._is_key:
             return decoded
-        traits = (isinstance(each, Record) and of_flattened(each.payload, each.schema) for each in records)
-        return replace(decoded, traits=[(index, each) for index, each in enumerate(traits) if each])
+        return replace(decoded, traits=grouped(records, of_flattened))
 
     def all_fields(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[object]:
         return [each if isinstance(each, NoRow) else each.payload for each in self._parse(values, headers)]

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, cast
 
+import numpy as np
 import pyarrow as pa
 
+from ratchet.formats.connect.columns import Record
 from ratchet.formats.connect.inference import column_type
 from ratchet.formats.connect.schema import UNKNOWN, Schema
 from ratchet.values.sightings import Kind, Point, Sightings, Sign, SourceField, Span, add, digest, encode_fields
@@ -20,6 +23,17 @@ _LOG_POSITION = ("lsn", "file", "pos", "scn", "commit_lsn")
 _MARKERS = {"first": Kind.SNAPSHOT_START, "last": Kind.SNAPSHOT_END, "last_in_data_collection": Kind.SNAPSHOT_END}
 _UNAVAILABLE = re.compile(r"column (\w+): .*; the source's log does not have values", re.DOTALL)
 _TRUNCATED, _UNBOUNDED = (Sign(Kind.TRUNCATION),), (Sign(Kind.UNBOUNDED_SNAPSHOT),)
+
+
+def grouped(
+    events: Sequence[object], traits_of: Callable[[Any, Schema], Traits | None]
+) -> list[tuple[Hashable, list[int]]]:
+    """Return the indexes of the parsed events, by their traits."""
+    groups: defaultdict[Hashable, list[int]] = defaultdict(list)
+    for index, event in enumerate(events):
+        if isinstance(event, Record) and (traits := traits_of(event.payload, event.schema)):
+            groups[traits].append(index)
+    return list(groups.items())
 
 
 def of_envelope(payload: Any, schema: Schema) -> Traits | None:
@@ -58,29 +72,28 @@ def _snapshot(position: str, marker: Kind | None) -> tuple[Sign, ...]:
 
 def find_sightings(
     batch: pa.RecordBatch,
-    traits: Sequence[tuple[int, Hashable]],
+    traits: Sequence[tuple[Hashable, list[int]]],
     errors: Mapping[int, str],
     *,
     has_shortened_key: bool,
     private: bool,
 ) -> Sightings:
     """Locate the signs of a batch. `traits` and `errors` refer to its records by index, in ascending order."""
-    partitions: list[int] = batch.column("_partition").to_numpy().tolist()
+    partitions = batch.column("_partition").to_numpy()
     offsets, times = batch.column("_offset"), batch.column("_timestamp").view(pa.int64())
-    groups: dict[tuple[int, Hashable], list[int]] = {}
-    for index, each in traits:
-        groups.setdefault((partitions[index], each), []).append(index)
     result: Sightings = {}
 
     def record(sign: Sign, first: int, last: int) -> None:
         points = (Point(0, offsets[index].as_py(), times[index].as_py() or 0) for index in (first, last))
-        add(result, {sign: {partitions[first]: Span(*points)}})
+        add(result, {sign: {int(partitions[first]): Span(*points)}})
 
-    for (_, each), indexes in groups.items():
-        for sign in _signs(cast(Traits, each), private):
-            record(sign, indexes[0], indexes[-1])
-        if has_shortened_key:
-            record(Sign(Kind.SHORTENED_KEY), indexes[0], indexes[-1])
+    for each, indexes in traits:
+        signs = [*_signs(cast(Traits, each), private), *[Sign(Kind.SHORTENED_KEY)] * has_shortened_key]
+        numbers = partitions[indexes]
+        for partition in np.unique(numbers):
+            first, last = np.flatnonzero(numbers == partition)[[0, -1]].tolist()
+            for sign in signs:
+                record(sign, indexes[first], indexes[last])
     for index, error in errors.items():
         if match := _UNAVAILABLE.match(error):
             record(Sign(Kind.UNAVAILABLE, match[1]), index, index)

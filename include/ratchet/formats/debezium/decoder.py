@@ -14,7 +14,7 @@ from ratchet.formats.connect.config import Settings
 from ratchet.formats.connect.producers import TRUNCATION, other_producer
 from ratchet.formats.connect.records import parser
 from ratchet.formats.connect.schema import Schema
-from ratchet.formats.connect.signs import of_envelope
+from ratchet.formats.connect.signs import grouped, of_envelope
 from ratchet.formats.json.paths import path_of, paths_of
 from ratchet.formats.objects import shown
 from ratchet.formats.port import Decoded, NoRow, Use
@@ -42,8 +42,7 @@ class DebeziumDecoder:
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         events = self._parse(values, headers)
         decoded = self._rows.decoded([event if isinstance(event, NoRow) else _change(event) for event in events])
-        traits = (isinstance(event, Record) and of_envelope(event.payload, event.schema) for event in events)
-        return replace(decoded, traits=[(index, each) for index, each in enumerate(traits) if each])
+        return replace(decoded, traits=grouped(events, of_envelope))
 
     def sample_rows(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> Iterator[Record]:
         """Yield the source rows of valid events, except deletions, whose other fields may be fillers."""
