@@ -295,7 +295,8 @@ def _belong_together(parts: Sequence[PartRecord]) -> None:
 
 def _wrong(part: PartRecord) -> Iterator[Wrong]:
     """What must not be, of one part."""
-    for one in part.comparison:
+    # A pipeline with routes has a comparison for each topic.
+    for one in _added(part.comparison):
         where = f"{one.pipeline}, {part.name}"
         shown = False
         for what in ERRORS:
