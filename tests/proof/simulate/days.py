@@ -18,7 +18,8 @@ def midnight(day: int) -> datetime:
 
 
 def day_of(partition: int, offset: int) -> int:
-    return Random(f"day {partition} {offset}").randint(0, 2 + offset // 6)
+    """Offset 3 is from the first day, so that a schedule can start with a late record."""
+    return 0 if offset == 3 else Random(f"day {partition} {offset}").randint(0, 2 + offset // 6)
 
 
 def event_time(partition: int, offset: int) -> datetime:
