@@ -10,6 +10,7 @@ from ratchet.ledger import steps
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
 from ratchet.protocol.applied import are_applied
+from ratchet.protocol.mirrors import mirrors_of
 from ratchet.sinks import retention
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
@@ -38,6 +39,8 @@ def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Itera
         yield f"{name}: all rows, because the spec no longer declares the sink"
     for committer in spec.committers:
         yield f"committer {committer.function}: the tables that it writes"
+    if any(mirrors_of(spec)):
+        yield f"whether the sinks equal their source tables; `ratchet status {spec.name}` lists known differences"
 
 
 def by_options(spec: Pipeline, *, destinations: bool, recompute: bool) -> Iterator[str]:
