@@ -15,6 +15,7 @@ from rich.table import Table
 from ratchet.commands.context import JSON, NAME, ledger_of_environment, print_json_each
 from ratchet.commands.output import escape_controls, format_cells, plain_table, print_parts
 from ratchet.errors import SettingsError
+from ratchet.ledger.cutoff import LATE
 from ratchet.ledger.work import counted
 from ratchet.values.plain import plain
 
@@ -65,6 +66,8 @@ def _format_dead_letters(counts: Counts, letters: Iterable[Letter], raw: bool) -
     for reason in counts.reasons:
         table.add_row(*format_cells(reason.letters, reason.first_txid, reason.last_txid, reason.reason))
     yield table
+    if any(LATE in reason.reason for reason in counts.reasons):
+        yield f"run `ratchet release {counts.pipeline} --late --reason …` to load late records and restate the periods"
     for letter in letters:
         position = f"{letter.topic}-{letter.partition} at {letter.offset}"
         yield f"{position}, transaction {letter.txid}: {escape_controls(letter.reason)}"

@@ -203,12 +203,15 @@ def test_commands(shop, monkeypatch):
     def ratchet(command):
         return here(command.split(), {"RATCHET_LEDGER_URL": shop.url})
 
-    assert "2 would fail again: late for a closed period" in ratchet("release sales --dry-run")[1]
+    assert "`ratchet release sales --late --reason …`" in ratchet("dlq sales")[1]
+    preview = ratchet("release sales --dry-run")[1]
+    assert "2 would fail again: late for a closed period" in preview and "add --late" in preview
     assert "2 of 2 dead letters would succeed" in ratchet("release sales --late --dry-run")[1]
     assert ratchet("release sales --late --error x --reason y")[0] == 2
     assert "queued a release of 2 dead letters" in ratchet("release sales --late --reason outage")[1]
     shop.commit()
     assert shop.ids() == [1, 2, 3, 4, 5]
+    assert "--late" not in ratchet("dlq sales")[1]
     assert json.loads(ratchet("status sales --json")[1])[0]["periods"]["closed_until"].startswith("2024-03-31T10:00")
     shop.query("update ratchet.periods set checked_at = now() - interval '1 hour'")
     assert "closed until 2024-03-31 10:00:00 UTC; the DAG ratchet-periods has not" in ratchet("status sales")[1]

@@ -88,9 +88,11 @@ def trial_lines(trial: Trial) -> list[str]:
     if trial.fails:
         return [f"{where}: a release would fail: {trial.fails}"]
     summary = f"{where}: {trial.good:,} of {counted(trial.letters, 'dead letter')} would succeed"
+    has_late = any(LATE in error for error in trial.again)
     return [
         summary,
         *(f"    {number:,} would fail again: {error}" for error, number in trial.again.items()),
+        *(["    add --late to load late records and restate the periods"] if has_late else []),
     ]
 
 
