@@ -330,8 +330,9 @@ class Pipeline(Declaration, frozen=True):
     @property
     def adapts_max_records(self) -> bool:
         """Whether a transaction may exceed `max_records`. Gates and some destinations depend on its size."""
+        # A log that could be written directly uses the same encoder with to=, and sizing limits its bytes.
         is_bounded = any(
-            each.needs_small_transactions and not (sink.is_direct and each.is_log)
+            each.needs_small_transactions and not (each.is_log and hasattr(sink, "into") and not each.misfit_as_into())
             for sink in self.sinks
             for each in sink.destinations
         )
