@@ -1,14 +1,17 @@
 """`ratchet status` reports a table that differs from its source until the printed remedy has been applied."""
 
 import json
+import re
 from contextlib import ExitStack
 from decimal import Decimal
 from itertools import count
+from uuid import uuid4
 
 import psycopg
 import pytest
 
 from ratchet import Debezium, KafkaConnect, Pipeline, Route, Topic, Upsert
+from ratchet.errors import NotMigrated
 from ratchet.formats.connect.config import PLACEHOLDER
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.mirrors.report import source_differences
@@ -197,6 +200,94 @@ def test_renamed_column(mirror):
     table.spec = original
     table.follow()
     assert table.causes(*table.snapshot({1: None, 2: None}, cost=7)) == [] and table.values() == {1: 7, 2: 7}
+
+
+def redeclared(spec, column, sink="things", begin="earliest"):
+    (route,) = spec.routes
+    scales = {"v": 4} if "decimal" in column else {}
+    topic = changed(route.source, value=changed(route.source.value, columns=f"v {column}", scales=scales), begin=begin)
+    sinks = [changed(route.sinks[0], name=sink, columns=f"v {column}".replace(" from cost or v", ""))]
+    return Pipeline(name="shop", routes=[Route(topic, sinks=sinks)], on_bad_row="dead_letter", private=spec.private)
+
+
+COLUMN_CHANGES = {
+    "null": ("int", INT, "int from cost or v", {"cost": INT}, 7, "renamed_column"),
+    "required": ("int not null", INT, "int from cost or v not null", {"cost": INT}, 7, "renamed_column"),
+    "rounded": ("float", FLOAT, "double", {"v": DOUBLE}, 1234567.89, "changed_type"),
+    "overflow": ("int", INT, "bigint", {"v": LONG}, 2**40, "changed_type"),
+    "scale": ("decimal(9,2)", decimal(2), "decimal(12,4)", {"v": decimal(4)}, Decimal("0.0001"), "changed_type"),
+}
+
+
+@pytest.mark.parametrize(
+    ("case", "repair", "options"),
+    [
+        *((case, "snapshot", {}) for case in COLUMN_CHANGES),
+        ("null", "replay", {"flat": True}),
+        ("rounded", "replay", {}),
+        ("overflow", "release", {"flat": True, "private": True}),
+    ],
+)
+def test_column_change_is_reported_until_repaired(mirror, case, repair, options):
+    kind, old, declaration, fields, value, cause = COLUMN_CHANGES[case]
+    table = mirror(kind, old, **options)
+    table.causes(*table.snapshot({1: 1}))
+    table.fields = {"id": LONG, **fields}
+    assert table.causes(table.event("c", 2, value, cost=value)) == [cause]
+    table.spec = redeclared(table.spec, declaration)
+    assert "`ratchet migrate shop`; snapshot" in table.differences()[0].remedy
+    table.follow()
+    first, last = table.snapshot({1: value, 2: value}, cost=value)
+    assert table.causes() == table.causes(first) == [cause] and table.values().get(2) != value
+    assert table.differences()[0].remedy.startswith("Snapshot")
+    if repair == "snapshot":
+        table.box.commit([last])
+    else:
+        getattr(table.box, repair)(2)
+    assert table.causes() == [] and table.values() == {1: value, 2: value}
+
+
+@pytest.mark.parametrize("case", ["null", "rounded", "overflow"])
+def test_spec_edited_before_the_source_changes(mirror, case):
+    kind, old, declaration, fields, value, _ = COLUMN_CHANGES[case]
+    table = mirror(kind, old)
+    table.causes(table.event("c", 1, None))
+    table.spec = redeclared(table.spec, declaration)
+    table.box.deploy(table.spec)
+    assert table.causes() == []
+    table.fields = {"id": LONG, **fields}
+    assert table.causes(table.event("c", 2, value, cost=value), table.event("c", 3, None)) == []
+    assert table.values() == {1: None, 2: value, 3: None}
+
+
+def test_reload_into_an_earlier_name_is_refused(mirror):
+    table = mirror()
+    table.causes(*table.snapshot({1: 1}))
+    for name in ("second", "third"):
+        table.spec = redeclared(table.spec, "int", name, "unread")
+        table.box.deploy(table.spec)
+        assert table.causes() == ["awaiting_snapshot"] and table.causes(*table.snapshot({1: 2})) == []
+    table.box.query('drop table third, ratchet_delta."public.third"')
+    for name in ("things", "second", "third"):
+        with pytest.raises(NotMigrated, match="loaded before.*never had.*remove begin"):
+            table.box.deploy(redeclared(table.spec, "int", name, "unread"))
+    table.spec = redeclared(table.spec, "int", "second")
+    table.box.deploy(table.spec)
+    assert table.causes(table.event("c", 2, 2)) == [] and table.values() == {1: 2, 2: 2}
+
+
+def test_missing_privilege_names_the_grant(mirror):
+    table, role = mirror(), f'"Reader {uuid4().hex}"'
+    table.causes(*table.snapshot({1: 1}), table.event("t"))
+    with Ledger(table.box.url) as ledger, ledger.begin() as conn, conn.begin_nested() as savepoint:
+        execute = conn.exec_driver_sql
+        execute(f"create role {role}; grant usage on schema ratchet to {role}")
+        execute(f"grant select on all tables in schema ratchet to {role}; set local role {role}")
+        (difference,) = source_differences(conn, table.spec)
+        assert difference.cause == "not_checked" and "migrate" not in difference.remedy
+        execute("; ".join(["reset role", *re.findall("`(.*?)`", difference.remedy), f"set local role {role}"]))
+        assert [each.cause for each in source_differences(conn, table.spec)] == ["truncated"]
+        savepoint.rollback()
 
 
 def test_unavailable_value_in_a_private_pipeline(mirror):

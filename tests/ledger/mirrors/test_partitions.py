@@ -42,5 +42,5 @@ def test_snapshot_of_one_row_has_no_last_marker(others, is_reported):
 def test_lagging_partition_does_not_bring_back_the_old_schema(micros):
     old, new = (Sign(Kind.SCHEMA, encode_fields([SourceField("v", kind, False)])) for kind in ("int", "bigint"))
     signs = {new: {0: event(1, 1, 20)}, old: {0: event(1, 0, 10), 1: event(2, 900, micros)}}
-    (difference,) = column_differences(mirror_with(signs))
+    (difference,) = column_differences(mirror_with(signs), lambda *_: True)
     assert difference.problem == "column v is bigint in the source, but int in the table"

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import cached_property
+from itertools import product
 from typing import NamedTuple
 
 from ratchet.formats.drift import ignored_by
 from ratchet.formats.registry.inference import column_names, holds
+from ratchet.operate.mirrors import misread
 from ratchet.operate.mirrors.difference import DifferenceCause, SourceDifference
 from ratchet.operate.mirrors.mirror import SNAPSHOT, Mirror
+from ratchet.operate.mirrors.rows import IsRead
 from ratchet.sinks.schema.widening import is_wider
 from ratchet.spec import types
 from ratchet.spec.columns import Column, FieldPath, parse_columns
@@ -30,15 +34,19 @@ class _Version(NamedTuple):
     def field_of(self, column: Column) -> SourceField | None:
         return next((self.fields[name] for name, *nested in _paths(column) if name in self.fields and not nested), None)
 
+    def fits(self, column: Column) -> bool:
+        field = self.field_of(column)
+        return field is not None and _holds(types.as_stored(column.type), _type_of(field))
 
-def column_differences(mirror: Mirror) -> Iterator[SourceDifference]:
+
+def column_differences(mirror: Mirror, is_read: IsRead) -> Iterator[SourceDifference]:
     if mirror.sightings(Kind.SCHEMA):
-        yield from _Comparison(mirror).differences()
+        yield from _Comparison(mirror, is_read).differences()
 
 
 class _Comparison:
-    def __init__(self, mirror: Mirror):
-        self._mirror, self._is_ignored = mirror, ignored_by(mirror.source)
+    def __init__(self, mirror: Mirror, is_read: IsRead):
+        self._mirror, self._is_read, self._is_ignored = mirror, is_read, ignored_by(mirror.source)
         self._columns = (*mirror.source.key_columns, *mirror.source.value.row_columns)
         self._declared = {path[0] for column in self._columns for path in _paths(column)}
         # A private pipeline stores digests of field names.
@@ -131,9 +139,40 @@ class _Comparison:
         if rounds or (earlier and not _holds(declared, new)):
             problem = f"column {column.name} is {new} in the source, but {declared} in the table"
             yield mirror.difference(DifferenceCause.CHANGED_TYPE, problem, *self._retype(column, new))
+        elif difference := next(self._unrepaired(column), None):
+            yield difference
         elif converted and (rows := mirror.rows_until(converted, mirror.sink.target.c[column.name].is_not(None))):
             problem = f"the source has converted column {column.name} to {new}, and the table has {rows} from before"
             yield mirror.difference(DifferenceCause.CHANGED_TYPE, problem, SNAPSHOT)
+
+    @cached_property
+    def _declarations(self) -> dict[Column, list[str]]:
+        return misread.declarations(self._mirror)
+
+    def _unrepaired(self, column: Column) -> Iterator[SourceDifference]:
+        """Report the events that were committed after a rename or widening in the source, but before the spec's."""
+        mirror, cell = self._mirror, self._mirror.sink.target.c[column.name]
+        steps = [SNAPSHOT] if column in self._declarations else [mirror.migrate, SNAPSHOT]
+        same = (old for old in self._declarations if old.name == column.name or old.source in column.earlier)
+        for old, version in product(same, self._versions):
+            if is_renamed := version.field_of(column) and not version.field_of(old):
+                cause, change = DifferenceCause.RENAMED_COLUMN, "new name"
+            elif version.fits(column) and not version.fits(old):
+                cause, change = DifferenceCause.CHANGED_TYPE, "new type"
+            else:
+                continue
+            events = mirror, self._declarations[old], version.spans
+            rounds = not is_renamed and isinstance(_scalar(old.type), types.Floating)
+            if is_renamed and (rows := misread.rows(*events, cell.is_(None))):
+                effect = f"it is null in {rows}"
+            elif rounds and (rows := misread.rows(*events, cell.is_not(None))):
+                effect = f"it may be rounded in {rows}"
+            elif misread.lacks_events(*events, old, self._is_read):
+                effect = "the table lacks those that became dead letters"
+            else:
+                continue
+            problem = f"events were committed before the spec had the {change} of column {column.name}, so {effect}"
+            yield mirror.difference(cause, problem, *steps, note="A replay of their transactions also corrects them")
 
     def _retype(self, column: Column, new: Type) -> Iterator[str]:
         mirror = self._mirror

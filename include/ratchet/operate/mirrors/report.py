@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import cache
 from itertools import chain
 
-from psycopg.errors import QueryCanceled
+from psycopg.errors import InsufficientPrivilege, QueryCanceled
 from sqlalchemy import Connection, func, select
 from sqlalchemy.exc import OperationalError, ProgrammingError
 
@@ -64,7 +64,7 @@ def source_differences(
             rows.unfinished_reload(_since(start.first_txid, mirror, stored), replaced, is_read) if start else (),
             rows.shortened_keys(mirror),
             rows.truncations(mirror),
-            column_differences(mirror),
+            column_differences(mirror, is_read),
             rows.unavailable_values(mirror),
             rows.missed_deletions(mirror, is_read),
         )
@@ -108,11 +108,23 @@ def _within(deadline: float | None, mirror: Mirror, checks: Iterator[SourceDiffe
         yield from checks
     except ProgrammingError as error:
         problem = f"the table cannot be compared with its events: {first_line(error, mirror.spec)}"
-        yield mirror.difference(DifferenceCause.NOT_CHECKED, problem, mirror.migrate)
+        savepoint.rollback()
+        remedy = _grant(mirror) if isinstance(error.orig, InsufficientPrivilege) else mirror.migrate
+        yield mirror.difference(DifferenceCause.NOT_CHECKED, problem, remedy)
     except OperationalError as error:
         if not isinstance(error.orig, QueryCanceled):
             raise
         problem = "the search for rows that differ from the source took too long"
         yield mirror.difference(DifferenceCause.NOT_CHECKED, problem, f"run `ratchet status {mirror.spec.name} --all`")
     finally:
-        savepoint.rollback()
+        if savepoint.is_active:
+            savepoint.rollback()
+
+
+def _grant(mirror: Mirror) -> str:
+    names = (func.quote_ident(name) for name in (*mirror.sink.table, func.current_user()))
+    schema, table, role = mirror.conn.execute(select(*names)).one()
+    return (
+        f"have the owner run `GRANT USAGE ON SCHEMA {schema} TO {role}` and "
+        f"`GRANT SELECT ON {schema}.{table} TO {role}`, or connect as a role that can read the table"
+    )

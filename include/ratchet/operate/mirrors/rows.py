@@ -27,7 +27,7 @@ def truncations(mirror: Mirror) -> Iterator[SourceDifference]:
 
 def missed_deletions(mirror: Mirror, is_read: IsRead) -> Iterator[SourceDifference]:
     """Find the rows that the newest complete snapshot has not written again."""
-    snapshot = _complete_snapshot(mirror, is_read)
+    snapshot = complete_snapshot(mirror, is_read)
     # If several source tables share the topic, the snapshot of one says nothing about the rows of the others.
     if not snapshot or len(mirror.sightings(Kind.TABLE).keys() - {""}) > 1:
         return
@@ -47,7 +47,7 @@ def unfinished_reload(mirror: Mirror, replaced: Sightings, is_read: IsRead) -> I
     # Flattened events need not show that they belong to a snapshot.
     if (mirror.source.value.kind != "debezium" and mirror.events) or _ends_empty(replaced, mirror.topic_number):
         return
-    if not (mirror.sightings(Kind.UNBOUNDED_SNAPSHOT) or _complete_snapshot(mirror, is_read)):
+    if not (mirror.sightings(Kind.UNBOUNDED_SNAPSHOT) or complete_snapshot(mirror, is_read)):
         yield mirror.difference(
             DifferenceCause.AWAITING_SNAPSHOT,
             "it is being reloaded, and has not received a complete snapshot",
@@ -93,7 +93,7 @@ def _ends_empty(signs: Sightings, topic: int) -> bool:
     )
 
 
-def _complete_snapshot(mirror: Mirror, is_read: IsRead) -> Spans | None:
+def complete_snapshot(mirror: Mirror, is_read: IsRead) -> Spans | None:
     """Return the newest snapshot that has been committed in all partitions. Only one of them has its last row."""
     ends, snapshots = mirror.sightings(Kind.SNAPSHOT_END), mirror.sightings(Kind.SNAPSHOT)
     # Debezium marks the only row of a snapshot's first table as the first, and not as the last.

@@ -46,6 +46,11 @@ def register(conn: Connection, spec: Pipeline, created: Collection[str]) -> list
         if not (topic.title in changed or (topic.begin == "unread" and topic.title in line.topics.names)):
             continue
         for sink in route.sinks:
+            if topic.begin == "unread" and _is_reused(sink, line, stored.get(sink.table), created):
+                raise NotMigrated(
+                    f'sink {sink.name!r} has been loaded before, so it cannot start again at begin="unread". To reload '
+                    "the route, use a name that the pipeline has never had. To resume the sink, remove begin"
+                )
             if sink.table not in stored and _is_new(sink, line, created) and (start := _resolve(conn, spec, topic)):
                 sink_starts.store(conn, spec.name, sink.table, start)
                 notices.append(
@@ -119,6 +124,16 @@ def _is_new(sink: DeclaredSink, line: Line, created: Collection[str]) -> bool:
         return False
     # Before its first commit, a pipeline may not have recorded its sinks.
     return bool(known) or sink.name in created
+
+
+def _is_reused(sink: DeclaredSink, line: Line, start: SinkStart | None, created: Collection[str]) -> bool:
+    """Return whether commits wrote a sink of this name before it left the spec or its table was dropped."""
+    first = start.first_txid if start else 1
+    return any(
+        (sink.name in created and line.head >= first) if txids is None else any(last >= first for _, last in txids)
+        for name, txids in line.sinks.items()
+        if name.removeprefix("public.") == sink.name.removeprefix("public.")
+    )
 
 
 def _resolve(conn: Connection, spec: Pipeline, topic: Topic) -> SinkStart | None:
