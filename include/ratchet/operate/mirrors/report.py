@@ -123,7 +123,7 @@ def _within(deadline: float | None, mirror: Mirror, checks: Iterator[SourceDiffe
 
 def _grant(mirror: Mirror) -> str:
     names = (func.quote_ident(name) for name in (*mirror.sink.table, func.current_user()))
-    schema, table, role = mirror.conn.execute(select(*names)).one()
+    schema, table, role = list(mirror.conn.execute(select(*names)).one())
     return (
         f"have the owner run `GRANT USAGE ON SCHEMA {schema} TO {role}` and "
         f"`GRANT SELECT ON {schema}.{table} TO {role}`, or connect as a role that can read the table"
