@@ -108,7 +108,8 @@ def skip(spec: Pipeline, request: Request, error: RatchetError, *, exhausted: bo
     """Return the request without its load. Unless the source is `exhausted`, the run fails after its replays."""
     cause = f"{clause(error).removeprefix(f'{spec.name}: ')} ({error.code})"
     if exhausted:
-        return replace(request, unplanned=None, notes=[f"{_WARNING}: {cause}.", *request.notes])
+        advice = "If it was not deleted, correct the cluster in the Kafka connection and repeat the Backfill."
+        return replace(request, unplanned=None, notes=[f"{_WARNING}: {cause}. {advice}", *request.notes])
     failure = (
         f"These dates may have records that are not loaded, and Kafka cannot supply them: {cause}. Kept records are "
         "replayed regardless. Correct the cause and create a new Backfill of all runs, or replay without loading "
