@@ -114,9 +114,8 @@ def runner_of(context: Any, ledger: Ledger, spec: Pipeline, brokers: Kafka, kafk
 
     offsets, sizes = partial(brokers.offsets, spec.source), partial(record_size, spec.source, kafka)
     max_records = context["params"].get("max_records")
-    return Runner(
-        ledger, spec, run_of(context), offsets, activity(context["ti"]), max_records, sizes, brokers.offsets_at
-    )
+    is_active, resolve = activity(context["ti"]), partial(connections.connection_of, spec)
+    return Runner(ledger, spec, run_of(context), offsets, is_active, max_records, sizes, brokers.offsets_at, resolve)
 
 
 def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None:

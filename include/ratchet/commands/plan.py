@@ -7,7 +7,15 @@ from typing import Annotated
 
 import typer
 
-from ratchet.commands.context import JSON, NAME, kafka_properties, ledger_of_environment, moment_given, print_done
+from ratchet.commands.context import (
+    JSON,
+    NAME,
+    connection_of,
+    kafka_properties,
+    ledger_of_environment,
+    moment_given,
+    print_done,
+)
 
 
 def plan(
@@ -30,5 +38,6 @@ def plan(
     spec, until = load_pipeline(name), moment_given(interval_end, "--interval-end")
     with ledger_of_environment(lock_seconds=5) as ledger, Kafka(kafka := kafka_properties()) as brokers:
         offsets = partial(brokers.offsets, spec.source)
-        result = upcoming(ledger, spec, offsets, until, partial(record_size, spec.source, kafka), brokers.offsets_at)
+        sizes = partial(record_size, spec.source, kafka)
+        result = upcoming(ledger, spec, offsets, until, sizes, brokers.offsets_at, partial(connection_of, spec))
     print_done(result, [*lines_of(result)], as_json)

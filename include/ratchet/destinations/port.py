@@ -269,6 +269,10 @@ class Destination(DeclaredDestination, ABC, frozen=True):
         """
         return None
 
+    def read_quota(self, by: str) -> float | None:
+        """Return the bytes per second that a log accepts: infinity without a quota, and None if that is unknown."""
+        return None
+
     def dataset(self, by: str) -> Dataset | None:
         """Return the OpenLineage dataset, or None to omit it. This may contact the server."""
         return None

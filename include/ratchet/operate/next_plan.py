@@ -16,6 +16,7 @@ from ratchet.protocol.backlog import CUT_NOTE, OffsetsAt, planning_position
 from ratchet.protocol.begin import KafkaOffsets, begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.plan import Course, Slice, starts
+from ratchet.protocol.row_limits import ConnectionOf
 from ratchet.protocol.sizing import RecordSize
 from ratchet.source.interval import IntervalEnd
 from ratchet.source.offsets import KnownLogs, TopicOffsets
@@ -82,6 +83,7 @@ def upcoming(
     interval_end: datetime | None = None,
     record_size: RecordSize | None = None,
     offsets_at: OffsetsAt | None = None,
+    connection_of: ConnectionOf | None = None,
 ) -> Upcoming:
     """Preview the next run by calling `begin` and rolling it back.
 
@@ -112,6 +114,7 @@ def upcoming(
                 dry_run=True,
                 record_size=record_size,
                 offsets_at=offsets_at,
+                connection_of=connection_of,
             )
         except (BrokerUnreachable, LedgerUnreachable, Locked):
             raise

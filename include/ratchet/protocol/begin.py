@@ -44,6 +44,7 @@ from ratchet.protocol.offsets import generations
 from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.plan import end_of_interval, voted_and_gone
 from ratchet.protocol.revise import revise
+from ratchet.protocol.row_limits import ConnectionOf
 from ratchet.protocol.turns import waits_for
 from ratchet.sinks.schema import validation
 from ratchet.source.interval import IntervalEnd
@@ -75,6 +76,7 @@ def begin(
     dry_run: bool = False,
     record_size: sizing.RecordSize | None = None,
     offsets_at: backlog.OffsetsAt | None = None,
+    connection_of: ConnectionOf | None = None,
     replay_first: bool = False,
     for_request: bool = False,
     busy: tuple[Claim, ...] = (),
@@ -134,7 +136,8 @@ def begin(
             try:
                 kafka = _heard(ledger, spec, kafka_offsets, wants, found, dry_run=dry_run)
                 if record_size and found.is_for_plan:
-                    kafka = replace(kafka, capacity=sizing.measure(ledger, spec, kafka.offsets, record_size))
+                    capacity = sizing.measure(ledger, spec, kafka.offsets, record_size, connection_of)
+                    kafka = replace(kafka, capacity=capacity)
                 if offsets_at and found.is_for_plan and max_records is None and backlog.is_cut(spec):
                     day_cut = backlog.next_cut(ledger, spec, kafka.offsets, offsets_at, any_age=for_request)
                     kafka = replace(kafka, day_cut=day_cut)

@@ -7,15 +7,20 @@ divides into tasks. Sizes are chosen once, at allocation; retries and replays ke
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import cast
 
 from sqlalchemy import Connection, select
 
+from ratchet.destinations.port import Destination
+from ratchet.errors import RatchetError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import slices
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange
+from ratchet.logs import get_logger
 from ratchet.protocol.plan import MOST_OFFSETS, course_of, plan
+from ratchet.protocol.row_limits import ConnectionOf
 from ratchet.sinks.accumulate import Accumulate
 from ratchet.sinks.append import Append
 from ratchet.source.offsets import TopicOffsets
@@ -35,6 +40,8 @@ _MAX_SHARES = 16
 """Bounds a commit and a delivery, which are serial. Transactions in flight occupy a larger cluster together."""
 _MAX_LOG_SHARES = 2
 """A Kafka destination must take a commit within one Kafka transaction, whatever the size of the cluster."""
+_MIN_LOG_QUOTA = 10_000_000
+"""The bytes per second at which those shares fit a Kafka transaction, even if the output is 16 times the input."""
 _LIGHT_SHARES = 4
 """The shares per core of a light pipeline, for which the Airflow tasks would cost as much as one share."""
 _COMPILED_FORMATS = ("json", "avro", "protobuf")
@@ -54,6 +61,8 @@ class Capacity:
     record_bytes: int
     is_light: bool = False
     """Whether the pipeline runs no user code, and its commit handles few rows or none."""
+    may_be_throttled: bool = False
+    """Whether a Kafka destination's quota is low or unknown."""
 
     @property
     def _shares_per_core(self) -> int:
@@ -61,7 +70,7 @@ class Capacity:
 
     def max_records(self, spec: Pipeline) -> int:
         """Return the cap of a transaction, which is never below the spec's default."""
-        if not spec.adapts_max_records:
+        if not spec.adapts_max_records or self.may_be_throttled:
             return spec.max_records
         per_core = min(_RECORDS_PER_CORE, _BYTES_PER_CORE // self.record_bytes)
         writes_log = any(each.is_log for sink in spec.sinks for each in sink.destinations)
@@ -80,7 +89,9 @@ class Capacity:
         return PART_OFFSETS * (MOST_PARTS * self._shares_per_core if records >= 2 * PART_OFFSETS else 1)
 
 
-def measure(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, record_size: RecordSize) -> Capacity | None:
+def measure(
+    ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, record_size: RecordSize, connection_of: ConnectionOf | None
+) -> Capacity | None:
     """Measure a large backlog without holding a lock. None means that the spec's sizes apply."""
     if not spec.adapts_sizes:
         return None
@@ -93,7 +104,30 @@ def measure(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, record_size: 
         cores = _reported_cores(conn, spec.name, line.last_txid) if line else None
         is_light = _is_light(conn, spec, line.last_txid if line else 0)
     size = record_size(offsets, max(waiting, key=len))
-    return None if size is None else Capacity(min(cores or ASSUMED_CORES, _MAX_CORES), max(size, 1), is_light)
+    if size is None:
+        return None
+    capacity = Capacity(min(cores or ASSUMED_CORES, _MAX_CORES), max(size, 1), is_light)
+    if min(sum(map(len, waiting)), capacity.max_records(spec)) <= spec.max_records:
+        return capacity
+    return replace(capacity, may_be_throttled=_may_be_throttled(spec, connection_of))
+
+
+def _may_be_throttled(spec: Pipeline, connection_of: ConnectionOf | None) -> bool:
+    """Ask before allocating, because a committed transaction that is too large to deliver cannot be divided."""
+    for log in (cast(Destination, each) for sink in spec.sinks for each in sink.destinations if each.is_log):
+        try:
+            quota = log.read_quota(connection_of(log)) if connection_of else None
+        except RatchetError:
+            # The delivery reports a wrong connection.
+            quota = None
+        if quota is None or quota < _MIN_LOG_QUOTA:
+            reason = "could not be read" if quota is None else f"may be as low as {quota:,.0f} bytes per second"
+            get_logger().info(
+                f"The transaction is limited to {spec.max_records:,} records, because the producer quota of "
+                f"{log.address} {reason}. Set max_records to choose another size."
+            )
+            return True
+    return False
 
 
 def _is_light(conn: Connection, spec: Pipeline, last_txid: int) -> bool:

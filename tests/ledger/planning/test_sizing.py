@@ -61,7 +61,7 @@ def test_sizes_follow_backlog_and_record_size(bare, backlog, size, expected):
         ({"airflow": {"default_args": {"execution_timeout": timedelta(minutes=1)}}}, [250_000] * 4),
         ({"rows": "array"}, [4 * M]),
         ({"gates": [MaxDeadLetters(0.5)]}, [M]),
-        ({"to": KafkaTopic("out")}, [4 * M]),
+        ({"to": KafkaTopic("out")}, [M]),
         ({"to": KafkaTopic("out", format="avro", registry="registry")}, [M]),
         ({"to": Table("copy", database="other")}, [4 * M]),
     ],

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from abc import ABC
 from collections.abc import Generator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any, Literal, cast
 
 from pydantic import Field, field_validator
@@ -36,6 +36,20 @@ class _KafkaDestination(KafkaTopicConfig, ABC, frozen=True):
                 brokers.topic_id(topic)
             settings = {topic: (brokers.size_limit(topic), brokers.is_compacted(topic)) for topic in self.topics}
             return rules_of(self, owner, settings)
+
+    def read_quota(self, by: str) -> float | None:
+        from kafka.errors import KafkaError
+
+        from ratchet.destinations.kafka.brokers import Brokers
+        from ratchet.source.properties import client_settings
+        from ratchet.source.wire import ConnectionLost
+
+        try:
+            brokers = Brokers(client_settings(json.loads(by)), transactional_id="", topic=self.topics[0])
+            with closing(brokers), closing(brokers.connect_any()) as connection:
+                return connection.lowest_quota()
+        except (ConnectionLost, KafkaError):
+            return None
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:

@@ -53,13 +53,17 @@ class Brokers:
             self.report_failure(address)
             raise
 
+    def connect_any(self) -> ProducerConnection:
+        """Open a connection to any broker, which the caller closes."""
+        addresses = list(self._metadata().brokers.values())
+        if not addresses:
+            raise ConnectionLost("no broker has joined the cluster")
+        return self.connect(self._cluster.by_preference(addresses)[0])
+
     def coordinator(self) -> ProducerConnection:
         """Return the connection to the transaction coordinator."""
         if self._coordinator is None:
-            addresses = list(self._metadata().brokers.values())
-            if not addresses:
-                raise ConnectionLost("no broker has joined the cluster")
-            self._coordinator = self.connect(self._cluster.by_preference(addresses)[0])
+            self._coordinator = self.connect_any()
             try:
                 address = self._coordinator.find_coordinator(self._id)
             except BaseException as error:

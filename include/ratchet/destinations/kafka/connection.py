@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from math import inf
 from typing import ClassVar, NamedTuple
 
 from kafka.errors import BrokerResponseError, OperationNotAttemptedError, for_code
+from kafka.protocol.admin import (
+    DescribeClientQuotasRequest,
+    DescribeClientQuotasResponse,
+)
 from kafka.protocol.metadata import (
     CoordinatorType,  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
     FindCoordinatorRequest,  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
@@ -54,7 +59,22 @@ class ProducerConnection(Connection):
         InitProducerIdRequest: 1,
         AddPartitionsToTxnRequest: 2,
         EndTxnRequest: 2,
+        DescribeClientQuotasRequest: 1,
     }
+
+    def lowest_quota(self) -> float:
+        """Return the lowest producer_byte_rate that could apply, for any user: Kafka does not reveal the principal."""
+        request = DescribeClientQuotasRequest(components=[], strict=False)
+        response = self._ask(request, DescribeClientQuotasRequest, DescribeClientQuotasResponse)
+        _check(response.error_code)
+        rates = (
+            quota.value
+            for entry in response.entries or ()
+            if all(e.entity_type != "client-id" or e.entity_name in (None, self._client_id) for e in entry.entity)
+            for quota in entry.values
+            if quota.key == "producer_byte_rate"
+        )
+        return min(rates, default=inf)
 
     def find_coordinator(self, transactional_id: str) -> Address:
         """Return the broker that manages the id's transactions."""

@@ -34,6 +34,7 @@ from ratchet.protocol.claims import IsActive
 from ratchet.protocol.commit import Committed, commit, move_on
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.protocol.plan import MOST_OFFSETS, end_of_interval
+from ratchet.protocol.row_limits import ConnectionOf
 from ratchet.protocol.sizing import RecordSize
 from ratchet.sinks import summaries
 from ratchet.sinks.schema import validation
@@ -61,6 +62,7 @@ class Runner:
     max_records: int | None = None
     record_size: RecordSize | None = None
     offsets_at: backlog.OffsetsAt | None = None
+    connection_of: ConnectionOf | None = None
 
     def request(self) -> Request | None:
         with self.ledger.begin() as conn:
@@ -213,6 +215,7 @@ class Runner:
             interval_end,
             drains=drains,
             record_size=self.record_size,
+            connection_of=self.connection_of,
             offsets_at=self.offsets_at,
             replay_first=replay_first,
             for_request=for_request,
