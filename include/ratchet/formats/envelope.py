@@ -24,6 +24,7 @@ from ratchet.formats.connect.producers import TRUNCATION
 from ratchet.formats.connect.signs import find_sightings
 from ratchet.formats.drift import DriftDetector
 from ratchet.formats.headers import last
+from ratchet.formats.key_digits import KeyDigits, KeyReader
 from ratchet.formats.key_fields import UNDECLARED
 from ratchet.formats.limit_checks import LimitChecks
 from ratchet.formats.measures import Counts, key_and_header_bytes, lengths
@@ -42,7 +43,7 @@ from ratchet.values.arrow import arrow_type
 from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.jsonb import canonical
-from ratchet.values.sightings import Sightings
+from ratchet.values.sightings import Kind, Sightings, Sign
 from ratchet.values.unfit import Unfit
 from ratchet.values.withheld import record_error
 
@@ -118,6 +119,7 @@ class Envelope:
     - `place_of` maps a partition to its topic and Kafka partition.
     - `was_committed` disables the topic's limits.
     - `repeat_value` fills `_record.value` in every row of a record instead of only the first.
+    - `key_digits` adds the nanoseconds that keys lose to the sightings.
     """
 
     def __init__(
@@ -134,6 +136,7 @@ class Envelope:
         place_of: Callable[[int], tuple[str, int]] | None = None,
         was_committed: bool = False,
         repeat_value: bool = True,
+        key_digits: bool = False,
     ):
         self._checks = None if was_committed else LimitChecks(topic, place_of or (lambda number: (topic.title, number)))
         self._repeat_value = repeat_value
@@ -158,6 +161,12 @@ class Envelope:
         needed = key_required or topic.tombstones == "delete" or any(not c.nullable for c in self._key_columns)
         self._key_required = needed and bool(self._key_columns)
         self._parts = [c for c in topic.value.fields if isinstance(c.source, RecordPart)]
+
+        def key_reader(other: Topic) -> KeyReader:
+            envelope = Envelope(other, endpoints=endpoints, topics_of=topics_of)
+            return lambda batch: envelope._key(batch).arrays
+
+        self._key_digits = KeyDigits(topic, key_reader) if key_digits else None
 
     def open(self, batch: pa.RecordBatch) -> Opened:
         """Decode a batch that has `_partition`, `_offset`, `_timestamp`, `_key`, `_value` and `_headers`."""
@@ -237,6 +246,10 @@ class Envelope:
         result = pa.RecordBatch.from_pydict(given)
         if self._checks:
             self._checks.check_nesting(result)
+        if self._key_digits:
+            sightings = (sightings or {}) | self._key_digits.sightings(batch, result, is_truncated=key.cut > 0)
+            if key.cut:
+                sightings.setdefault(Sign(Kind.SHORTENED_KEY), sightings[Sign(Kind.KEY_DIGITS)])
         return Opened(
             result,
             pa.RecordBatch.from_pydict(dead),

@@ -38,7 +38,18 @@ from ratchet.ledger.transactions import (
 )
 from ratchet.ledger.work import Claim, clause, turn_of
 from ratchet.logs import get_logger
-from ratchet.protocol import cutoffs, decoders, direct, erasures, mirrors, orphans, repair, sink_gaps, stricter_decoders
+from ratchet.protocol import (
+    cutoffs,
+    decoders,
+    direct,
+    erasures,
+    key_collisions,
+    mirrors,
+    orphans,
+    repair,
+    sink_gaps,
+    stricter_decoders,
+)
 from ratchet.protocol.applied import newest_applied
 from ratchet.protocol.committers import Committers
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
@@ -376,6 +387,7 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
     committers = Committers(conn, spec, row)
     for sink, of in deltas(conn, spec, line, row):
         with failing(spec, sink.name), updating_totals(conn, spec, row, sink, of, applied):
+            key_collisions.check(conn, spec, line, row, sink)
             committers.watch(sink, of)
             applied[sink.name] = sink.fold(conn, of)
     calls = committers.run()
@@ -498,6 +510,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     contenders = cutoffs.contenders(conn, line, replaced)
     for sink, of, left in replaced:
         with failing(spec, sink.name), updating_totals(conn, spec, now, sink, of, applied, left):
+            key_collisions.check(conn, spec, line, now, sink)
             committers.before_refold(sink, left)
             applied[sink.name] = sink.refold(conn, of, left, line.head)
     calls = {} if repaired else committers.run()

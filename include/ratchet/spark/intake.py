@@ -31,6 +31,7 @@ from ratchet.spark.routing import reject_unrouted, split_by_topic
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
 from ratchet.spec.event_time import EventColumn
+from ratchet.spec.key_rule import may_merge_times
 from ratchet.spec.periods import Periods
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
@@ -228,7 +229,7 @@ class Intake:
 
     def _comparison(self, dead_letters: DeadLetters) -> Comparison:
         def envelope(topic: Topic) -> Envelope:
-            return replace(self, topic=topic, private=False, repeat_value=False)._envelope()
+            return replace(self, topic=topic, private=False, repeat_value=False, sinks=())._envelope()
 
         assert self.replay is not None, "only a replay is compared"
         unused = self.deletions.unused if self.deletions else ()
@@ -256,6 +257,7 @@ class Intake:
             place_of=self.topics.place,
             was_committed=self.was_committed,
             repeat_value=self.repeat_value,
+            key_digits=may_merge_times(self.topic, self.sinks, has_transform=self.has_transform),
         )
 
 

@@ -23,7 +23,7 @@ from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote
 from ratchet.logs import get_logger
 from ratchet.protocol import direct, event_times
 from ratchet.protocol.eligibility import retention_advice
-from ratchet.protocol.mirrors import mirrors_of
+from ratchet.protocol.mirrors import with_sightings
 from ratchet.protocol.sizing import MEASURE_FROM
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.port import Sink
@@ -133,7 +133,7 @@ def run_slice(
         latest=tally.latest,
         event_times=event_times.vote_of(spec.event_column, tally.event_spans, spec.close, tally.period_spans),
         drift=tally.stored_drift,
-        sightings=tally.stored_sightings if any(mirrors_of(spec)) else (),
+        sightings=tally.stored_sightings if with_sightings(spec) else (),
         kept=kept if work.keeps else None,
         schemas=tally.schemas,
     )

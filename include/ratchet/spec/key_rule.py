@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from hashlib import sha256
 
-from ratchet.spec.columns import FieldPath
+from ratchet.spec.columns import Column, FieldPath
+from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic
+from ratchet.spec.types import Time, Timestamp
 
 DIGEST_PREFIX = "sha256:"
 
@@ -19,6 +21,20 @@ def checked_sources(spec: Pipeline) -> list[Topic]:
         for branch in spec.branches
         if branch.source.has_primary_key and any(sink.mirrors_keys_of(branch.source) for sink in branch.sinks)
     ]
+
+
+def truncating_columns(source: Topic) -> list[Column]:
+    """Return the key columns that drop digits beyond microseconds."""
+    return [
+        column
+        for column in source.key_columns
+        if isinstance(column.type, Time) or (isinstance(column.type, Timestamp) and not column.type.strict)
+    ]
+
+
+def may_merge_times(source: Topic, sinks: Sequence[DeclaredSink], *, has_transform: bool) -> bool:
+    """Return whether truncation could merge two Kafka keys in a sink. A transform may merge or drop keys on purpose."""
+    return not has_transform and bool(truncating_columns(source)) and any(s.mirrors_keys_of(source) for s in sinks)
 
 
 def declared_fields(*sources: Topic) -> set[str]:

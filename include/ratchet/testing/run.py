@@ -28,6 +28,7 @@ from ratchet.spark.late import reject_late
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
 from ratchet.spec.columns import Column
+from ratchet.spec.key_rule import may_merge_times
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import is_document
 from ratchet.testing.records import TIME, batch_of
@@ -134,6 +135,7 @@ def outputs_of(
         endpoints=endpoints,
         deletions=spec.deletion_columns,
         repeat_value=needs_value_in_every_row(spec),
+        key_digits=may_merge_times(spec.source, spec.sinks, has_transform=spec.transform is not None),
     )
     opened = envelope.open(given)
     if tally is not None:

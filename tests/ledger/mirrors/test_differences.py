@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 from ratchet import Debezium, KafkaConnect, Pipeline, Route, Topic, Upsert
-from ratchet.errors import NotMigrated
+from ratchet.errors import NotMigrated, Refused
 from ratchet.formats.connect.config import PLACEHOLDER
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.mirrors.report import source_differences
@@ -305,9 +305,11 @@ def test_unavailable_value_in_a_private_pipeline(mirror):
 def test_keys_that_differ_by_nanoseconds(mirror):
     table = mirror(key=("timestamp", temporal("NanoTimestamp")))
     assert table.causes(table.event("c", 10**18, 1)) == []
-    assert table.causes(table.event("c", 10**18 + 100, 2)) == ["shortened_key"]
+    assert table.causes(table.event("c", 10**18 + 1100, 3)) == ["shortened_key"]
+    with pytest.raises(Refused, match="would merge"):
+        table.causes(table.event("c", 10**18 + 100, 2))
     table.follow()
-    rows = {10**18: 1, 10**18 + 100: 2}
+    rows = {10**18: 1, 10**18 + 100: 2, 10**18 + 1100: 3}
     assert table.causes(*table.snapshot(rows)) == [] and table.values() == rows
 
 
