@@ -74,6 +74,7 @@ def _with_versions(
     conn: Connection, spec: Pipeline, state: Status, listed: int, *, alone: bool, everything: bool
 ) -> Status:
     from ratchet.ledger.transactions import read_line
+    from ratchet.operate.mirrors.obsolete_letters import release_advice
     from ratchet.operate.mirrors.report import SECONDS, source_differences
     from ratchet.operate.snapshot import gaps
     from ratchet.operate.snapshot.given_up import with_current_advice
@@ -96,6 +97,8 @@ def _with_versions(
         # A broken deployment is when the rest of the status is needed most.
         print_lines([f"{spec.name}: not examined for older code: {error}"], err=True)
         return state
+    if state.dead_letters:
+        state = replace(state, dead_letters=replace(state.dead_letters, remedy=release_advice(conn, spec)))
     offsets, limit = (partial(retained_offsets, spec), LIMIT) if alone else (None, _EXAMINED_IN_LIST)
     newest = summaries(conn, spec, range(max(state.head - listed, 0) + 1, state.head + 1))
     result = staleness(conn, spec, offsets, None if everything else limit)

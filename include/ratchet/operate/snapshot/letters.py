@@ -138,12 +138,14 @@ class Unreleased:
     count: int
     is_all: bool
     last_txid: int
+    remedy: str | None = None
+    """Set by `ratchet status` if a reload has made some of them obsolete."""
 
     def describe(self, pipeline: str) -> str:
         return (
             f"{'' if self.is_all else 'more than '}{counted(self.count, 'unreleased dead letter')}, most recently in "
             f"transaction {self.last_txid}; run `ratchet dlq {pipeline}` to see the reasons"
-        )
+        ) + (f". {self.remedy}" if self.remedy else "")
 
 
 def unreleased(conn: Connection, pipelines: Collection[str]) -> dict[str, Unreleased]:
