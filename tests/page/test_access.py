@@ -23,6 +23,7 @@ pytestmark = pytest.mark.all
 READS = {
     "/pipelines": {},
     "/lag": {},
+    "/source-differences": {},
     "/openapi.json": {},
     "/pipelines/line": {},
     "/pipelines/line/transactions/1": {},
@@ -36,7 +37,7 @@ READS = {
     "/pipelines/line/where": {"partition": 0, "offset": 3},
     "/pipelines/line/origin": {"sink": "rows", "key": "a=3"},
 }
-ABOVE = {"/pipelines", "/lag", "/openapi.json"}
+ABOVE = {"/pipelines", "/lag", "/source-differences", "/openapi.json"}
 """Of no pipeline: a list has what the user may read."""
 MOVES = {
     "retry": {},

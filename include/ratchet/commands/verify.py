@@ -11,7 +11,7 @@ import typer
 
 from ratchet.commands.context import FAULTS, JSON, NAME, ledger_of_environment, opener, print_json, servers, spark_url
 from ratchet.commands.progress import progress
-from ratchet.commands.retained_offsets import retained_offsets
+from ratchet.commands.retained_offsets import prompt_offsets, retained_offsets
 
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
@@ -40,12 +40,14 @@ def verify(
     A sink with into= is read from its destination, which needs that connection.
     The output ends with a list of everything that was not checked.
     Exits with status 3 if a check finds a fault.
+    A mirrored table that differs from its source is a warning, which does not change the exit status.
     """
     from ratchet.operate.replays.advice import after_faults
     from ratchet.operate.verification.destinations import tally
     from ratchet.operate.verification.gaps import GAPS
     from ratchet.operate.verification.kept import KEPT, damage_advice
     from ratchet.operate.verification.omissions import by_options
+    from ratchet.operate.verification.sources import verify_sources
     from ratchet.operate.verify import verify as run
     from ratchet.spec.loading import load_pipeline
 
@@ -56,6 +58,7 @@ def verify(
             checks += tally(ledger, spec, opener(spec), since, reporter.at, contents=contents)
         if recompute:
             checks.append(_recompute(ledger, spec, since, reporter.say))
+        checks += verify_sources(ledger, spec, partial(prompt_offsets, spec), since)
         advice = None
         if not as_json and any(check.faults for check in checks if check.what not in (GAPS, KEPT)):
             with ledger.snapshot() as conn:
@@ -74,10 +77,11 @@ def verify(
 
 def _print(checks: list[Check], advice: str | None) -> None:
     for check in checks:
-        result = "FAULT" if check.faults else "skip" if check.unchecked and not check.checked else "ok"
+        result = "skip" if check.unchecked and not check.checked else "ok"
+        result = "FAULT" if check.faults else "WARN" if check.warnings else result
         typer.echo(f"{result:5} {check.what}: {check.checked:,} checked")
-        for fault in check.faults:
-            typer.echo(f"      {fault}")
+        for finding in (*check.faults, *check.warnings):
+            typer.echo(f"      {finding}")
     if advice:
         typer.echo(f"{advice} docs/reference/checks.md explains each check.")
     typer.echo("Not checked:")

@@ -18,6 +18,7 @@ from ratchet.airflow.connections import kafka_properties, spark_page
 from ratchet.errors import Fenced, RatchetError, SpecError
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.deletion.erase import parse_conditions
+from ratchet.operate.mirrors import report
 from ratchet.operate.replays.progress import progress
 from ratchet.operate.snapshot import letters as dead
 from ratchet.operate.snapshot import words
@@ -35,6 +36,7 @@ from ratchet.page.pipelines import Pipelines
 from ratchet.page.replays import parse_txids, retained_offsets
 from ratchet.page.responses import document, error_response, json_response
 from ratchet.page.runs import request_view
+from ratchet.protocol.mirrors import mirrors_of
 from ratchet.source.topics import Topics
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import command_for
@@ -97,6 +99,28 @@ def all_lags(request: Request, user: User) -> JSONResponse:
         except RatchetError as error:
             unknown.append({"pipelines": names, "code": error.code, "message": str(error)})
     return json_response({"lags": sorted(result, key=lambda lag: str(lag["pipeline"])), "unknown": unknown})
+
+
+@router.get("/source-differences")
+def all_source_differences(request: Request, user: User, pipeline: str | None = None) -> JSONResponse:
+    """List the `source_differences` of each readable mirror in `pipelines`, or only those of `pipeline`.
+
+    This is separate from the status because it can scan tables. `unknown` is as in the list of pipelines.
+    """
+    pipelines = pipeline_cache(request)
+    specs = [pipelines.spec(name) for name in sorted(readable(user, pipelines.specs())) if pipeline in (None, name)]
+    specs = [spec for spec in specs if any(mirrors_of(spec))]
+    result: list[dict[str, object]] = []
+    unknown: list[dict[str, object]] = []
+    for spec in specs:
+        try:
+            with pipelines.ledger(spec).snapshot() as conn:
+                seconds = report.SECONDS / len(specs)
+                differences = report.source_differences(conn, spec, partial(polled_offsets, spec), seconds)
+            result.append({"pipeline": spec.name, "source_differences": [document(each) for each in differences]})
+        except RatchetError as error:
+            unknown.append({"pipelines": [spec.name], "code": error.code, "message": str(error)})
+    return json_response({"pipelines": result, "unknown": unknown})
 
 
 @router.get("/pipelines/{dag_id}", dependencies=[MAY_READ])

@@ -27,7 +27,7 @@ class Remedies:
     full_identity: set[str] = field(default_factory=set)
 
     def follow(self, output):
-        for topic, remedy in re.findall(r"DIFFERS FROM SOURCE: sink \S+ \(topic (\S+)\): .*?\. (.*)", output):
+        for topic, remedy in re.findall(r"DIFFERS? FROM SOURCE: sink \S+ \(topic (\S+)\): .*?\. (.*)", output):
             for step in remedy.partition(". ")[0].split("; "):
                 routes = [self._step(each, step) if each.source.name == topic else each for each in self.spec.routes]
                 if step.lower().startswith("move source and sinks into"):

@@ -16,4 +16,4 @@ def test_source_tables_are_listed_as_unchecked(postgres, is_mirror):
     with Sandbox(spec, postgres.ledger_url) as box, Ledger(box.url) as ledger:
         box.commit([Record({"op": "c", "after": {"v": 1}} if is_mirror else {"v": 1}, {"id": 1})])
         notes = [note for check in verify(ledger, spec) for note in check.unchecked]
-    assert any("`ratchet status shop` lists known differences" in note for note in notes) == is_mirror
+    assert any("the source tables themselves" in note for note in notes) == is_mirror

@@ -100,6 +100,7 @@ class _Comparison:
                 self._mirror.migrate,
                 SNAPSHOT,
                 note="To leave the column out, list it in Topic(ignored_fields=…)",
+                is_certain=True,
             )
 
     def _missing_defaults(self, column: Column) -> Iterator[SourceDifference]:
@@ -138,7 +139,7 @@ class _Comparison:
         rounds = (_scalar(declared), _scalar(new)) == (types.FLOAT, types.DOUBLE)
         if rounds or (earlier and not _holds(declared, new)):
             problem = f"column {column.name} is {new} in the source, but {declared} in the table"
-            yield mirror.difference(DifferenceCause.CHANGED_TYPE, problem, *self._retype(column, new))
+            yield mirror.difference(DifferenceCause.CHANGED_TYPE, problem, *self._retype(column, new), is_certain=True)
         elif difference := next(self._unrepaired(column), None):
             yield difference
         elif converted and (rows := mirror.rows_until(converted, mirror.sink.target.c[column.name].is_not(None))):

@@ -1,4 +1,4 @@
-"""A difference between a mirrored table and its source, as `ratchet status` reports it."""
+"""A difference between a mirrored table and its source, as `status`, `verify` and the page report it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ class SourceDifference:
     cause: DifferenceCause
     problem: str
     remedy: str
+    is_certain: bool = False
+    """False if the same events could also come from a source that equals the table."""
 
     def __str__(self) -> str:
-        label = "NOT CHECKED" if self.cause is DifferenceCause.NOT_CHECKED else "DIFFERS FROM SOURCE"
+        label = "DIFFERS FROM SOURCE" if self.is_certain else "MAY DIFFER FROM SOURCE"
+        label = "NOT CHECKED" if self.cause is DifferenceCause.NOT_CHECKED else label
         return f"{label}: sink {self.sink} (topic {self.topic}): {self.problem}. {self.remedy}"

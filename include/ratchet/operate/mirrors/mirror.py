@@ -89,7 +89,9 @@ class Mirror:
             )
         return *start, SNAPSHOT, "move readers to the new table"
 
-    def difference(self, cause: DifferenceCause, problem: str, *steps: str, note: str = "") -> SourceDifference:
+    def difference(
+        self, cause: DifferenceCause, problem: str, *steps: str, note: str = "", is_certain: bool = False
+    ) -> SourceDifference:
         remedy = "; ".join(steps)
         remedy = f"{remedy[0].upper()}{remedy[1:]}.{note and f' {note}.'}"
-        return SourceDifference(self.sink.name, self.topic, cause, problem, remedy)
+        return SourceDifference(self.sink.name, self.topic, cause, problem, remedy, is_certain)

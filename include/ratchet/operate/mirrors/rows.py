@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from ratchet.ledger.topics import number_of
 from ratchet.operate.mirrors.difference import DifferenceCause, SourceDifference
 from ratchet.operate.mirrors.mirror import SNAPSHOT, Mirror
-from ratchet.spec.types import Timestamp
+from ratchet.spec.types import Time, Timestamp
 from ratchet.values.sightings import Kind, Point, Sightings, Sign, Spans, union
 
 IsRead = Callable[[int, Point], bool]
@@ -20,16 +20,17 @@ def truncations(mirror: Mirror) -> Iterator[SourceDifference]:
         txid = _last_txid(spans)
         newest = {partition: span for partition, span in spans.items() if span.last.txid == txid}
         if rows := mirror.rows_until(newest, others=txid + 1):
-            verb = "may still have" if len(mirror.events) > 1 else "still has"
+            is_certain = len(mirror.events) == 1 and not _is_shared(mirror)
+            verb = "still has" if is_certain else "may still have"
             problem = f"the source was truncated in transaction {txid}, and the table {verb} {rows} from before"
-            yield mirror.difference(DifferenceCause.TRUNCATED, problem, *mirror.reload)
+            yield mirror.difference(DifferenceCause.TRUNCATED, problem, *mirror.reload, is_certain=is_certain)
 
 
 def missed_deletions(mirror: Mirror, is_read: IsRead) -> Iterator[SourceDifference]:
     """Find the rows that the newest complete snapshot has not written again."""
     snapshot = complete_snapshot(mirror, is_read)
     # If several source tables share the topic, the snapshot of one says nothing about the rows of the others.
-    if not snapshot or len(mirror.sightings(Kind.TABLE).keys() - {""}) > 1:
+    if not snapshot or _is_shared(mirror):
         return
     starts = {partition: span.first for partition, span in snapshot.items()}
     if rows := mirror.rows_before(starts, others=min(starts.values()).txid):
@@ -68,20 +69,26 @@ def unavailable_values(mirror: Mirror) -> Iterator[SourceDifference]:
                 "set `REPLICA IDENTITY FULL` on a PostgreSQL source table, or add Debezium's "
                 "`ReselectColumnsPostProcessor` to the connector of another database",
                 SNAPSHOT,
+                is_certain=is_last,
             )
 
 
 def shortened_keys(mirror: Mirror) -> Iterator[SourceDifference]:
     keys = (each for each in mirror.source.key_columns if each.name in mirror.sink.key_names)
-    declarations = ", ".join(f"`{each.name} bigint`" for each in keys if isinstance(each.type, Timestamp))
+    declarations = ", ".join(f"`{each.name} bigint`" for each in keys if isinstance(each.type, Time | Timestamp))
     if declarations and mirror.sightings(Kind.SHORTENED_KEY):
         yield mirror.difference(
             DifferenceCause.SHORTENED_KEY,
-            "timestamps in the key were truncated to microseconds, so different rows may have been merged",
+            "timestamps in the key were truncated to microseconds, so rows that differ only in nanoseconds stop the "
+            "pipeline or may have been merged",
             f"change the type to {declarations} in the key's format and the sink",
             *mirror.reload,
             note="Use string if the connector sends timestamps as text",
         )
+
+
+def _is_shared(mirror: Mirror) -> bool:
+    return len(mirror.sightings(Kind.TABLE).keys() - {""}) > 1
 
 
 def _ends_empty(signs: Sightings, topic: int) -> bool:

@@ -40,7 +40,7 @@ def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Itera
     for committer in spec.committers:
         yield f"committer {committer.function}: the tables that it writes"
     if any(mirrors_of(spec)):
-        yield f"whether the sinks equal their source tables; `ratchet status {spec.name}` lists known differences"
+        yield "the source tables themselves, because ratchet reads only their change events"
 
 
 def by_options(spec: Pipeline, *, destinations: bool, recompute: bool) -> Iterator[str]:

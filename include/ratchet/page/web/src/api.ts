@@ -59,6 +59,8 @@ export interface Lag {
   is_told: boolean; is_made_again: boolean;
   partitions: { topic: string; partition: number; beginning: number; planned: number; stable: number; lag: number }[];
 }
+export interface SourceDifference { sink: string; topic: string; cause: string; problem: string; remedy: string; is_certain: boolean }
+export interface Mirrors { pipelines: { pipeline: string; source_differences: SourceDifference[] }[]; unknown: Unknown[] }
 export interface Lags { lags: Lag[]; unknown: Unknown[] }
 export interface Result { revision: number; releases: number[]; records: number; rows: Record<string, number> }
 export interface Phase { name: string; since: string; until: string | null }

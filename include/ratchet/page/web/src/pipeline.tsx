@@ -6,6 +6,7 @@ import { DurationChart, LagChart, ThroughputChart } from "./charts";
 import { Badge, CodeVersion, Command, QueryStatus, Run, StateBadge, Stats, Table, Times } from "./components";
 import { between, capitalize, counted, named, number, revisionType, rowCounts, seconds, spans, timestamp } from "./format";
 import { to, useQuery } from "./hooks";
+import { SourceDifferences, differencesOf, useMirrors } from "./mirrors";
 import { ClosedUntil } from "./periods";
 import { ReplayForm, TrackedReplays } from "./replay";
 import { Corrections } from "./replay-window";
@@ -25,13 +26,14 @@ export function PipelinePage({ name }: { name: string }) {
   const isReplaying = timeline ? timeline.status.replays > 0 || inProgress(timeline.status).some((each) => each.revision > 0) : undefined;
   const staleness = useStaleness(name, isReplaying);
   const corrections = useQuery<{ replay_window: ReplayWindow | null }>(`pipelines/${encodeURIComponent(name)}/replay-window`, {}, 30);
+  const mirrors = useMirrors(name);
   if (!timeline) return <QueryStatus error={query.error} loading />;
   const { status: pipeline, bars, earlier, pruned } = timeline;
   return (
     <ActionDialog pipeline={name} onClose={() => { query.refresh(); refreshLag(); staleness.refresh(); corrections.refresh(); }}>
       <QueryStatus error={query.error} loading={false} />
       <Stats items={[
-        ["Status", <Status pipeline={pipeline} />],
+        ["Status", <Status pipeline={pipeline} differences={differencesOf(mirrors, name)} />],
         ["Dead letters", <DeadLetters pipeline={pipeline} />],
         ["Lag", <LagValue lag={lag} />],
         ["Throughput", <Throughput pipeline={pipeline} />],
@@ -43,6 +45,7 @@ export function PipelinePage({ name }: { name: string }) {
       ]} />
       <Alerts pipeline={pipeline} />
       {pipeline.halt !== null && <UnfinishedTable pipeline={pipeline} />}
+      <SourceDifferences name={name} query={mirrors} />
       <StaleResults pipeline={pipeline} query={staleness} />
       <TrackedReplays name={name} mayCancel={pipeline.may_move} />
       {pipeline.may_move && pipeline.head > 0 && <ReplayForm pipeline={pipeline} />}
@@ -78,7 +81,7 @@ export function PipelinePage({ name }: { name: string }) {
         {timeline.sinks.map((sink) => (
           <tr key={`${sink.schema}.${sink.name}`}>
             <th scope="row">{sink.schema}.{sink.name}</th>
-            <td>{capitalize(sink.kind)}</td>
+            <td>{sink.kind === "accumulate with of" ? "Accumulate (totals of another sink)" : capitalize(sink.kind)}</td>
             <td>{capitalize(sink.shows)}</td>
             <td>{sink.expired_rows ? `${counted(sink.expired_rows, "row")}, up to transaction ${sink.expired_until}` : "–"}</td>
           </tr>

@@ -2,18 +2,20 @@ import { useState } from "react";
 import type { Lags, Pipelines } from "./api";
 import { QueryStatus, Table } from "./components";
 import { to, useQuery } from "./hooks";
+import { differencesOf, useMirrors } from "./mirrors";
 import { DeadLetters, InProgress, LagValue, LastCommit, Retention, Status, Throughput, severity } from "./status";
 
 export function PipelinesPage() {
   const query = useQuery<Pipelines>("pipelines", {}, 5);
   const lags = useQuery<Lags>("lag", {}, 15);
+  const mirrors = useMirrors();
   const [search, setSearch] = useState("");
   const lagByName = new Map(lags.value?.lags.map((lag) => [lag.pipeline, lag]));
   const pipelines = query.value?.pipelines ?? [];
   const matches = pipelines
     .filter((each) => each.pipeline.includes(search.trim()))
-    .sort((a, b) => severity(a) - severity(b) || a.pipeline.localeCompare(b.pipeline));
-  const errors = [...(query.value?.unknown ?? []), ...(lags.value?.unknown ?? [])];
+    .sort((a, b) => severity(a, differencesOf(mirrors, a.pipeline)) - severity(b, differencesOf(mirrors, b.pipeline)) || a.pipeline.localeCompare(b.pipeline));
+  const errors = [...(query.value?.unknown ?? []), ...(lags.value?.unknown ?? []), ...(mirrors.value?.unknown ?? [])];
   return (
     <>
       <QueryStatus error={query.error} loading={!query.value} />
@@ -26,7 +28,7 @@ export function PipelinesPage() {
             {matches.map((each) => (
               <tr key={each.pipeline}>
                 <th scope="row"><a href={to(each.pipeline)}>{each.pipeline}</a></th>
-                <td><Status pipeline={each} /></td>
+                <td><Status pipeline={each} differences={differencesOf(mirrors, each.pipeline)} /></td>
                 <td className="n"><DeadLetters pipeline={each} /></td>
                 <td className="n"><LagValue lag={lagByName.get(each.pipeline)} /></td>
                 <td className="n"><Throughput pipeline={each} /></td>

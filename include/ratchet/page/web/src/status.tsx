@@ -1,8 +1,9 @@
 // Status and metrics that the pipeline list and the detail pages share.
-import type { Lag, Pipeline, Unfinished } from "./api";
+import type { Lag, Pipeline, SourceDifference, Unfinished } from "./api";
 import { Badge } from "./components";
 import { ago, between, counted, number, rate, seconds } from "./format";
 import { to } from "./hooks";
+import { summarize } from "./mirrors";
 import { stalledSince } from "./periods";
 
 /** A destination may take this long to receive a commit before its pipeline is shown as delayed. */
@@ -13,7 +14,7 @@ const SEVERITIES = ["error", "warning", "running", "success", "neutral"] as cons
 /** The unfinished transactions, and the revisions that were not given up. */
 export const inProgress = (pipeline: Pipeline): Unfinished[] => pipeline.unfinished.filter((each) => each.waits !== "clear");
 
-function statusOf(pipeline: Pipeline): [kind: (typeof SEVERITIES)[number], label: string, detail?: string] {
+function statusOf(pipeline: Pipeline, differences: SourceDifference[]): [kind: (typeof SEVERITIES)[number], label: string, detail?: string] {
   if (pipeline.halt !== null) return ["error", "Halted", `Transaction ${pipeline.halt} failed`];
   const attached = pipeline.destinations.filter((each) => !each.detached_at);
   const refusing = attached.find((each) => each.refusal);
@@ -25,6 +26,8 @@ function statusOf(pipeline: Pipeline): [kind: (typeof SEVERITIES)[number], label
   if (pipeline.pause) return ["warning", "Paused", pipeline.pause.txid ? `After transaction ${pipeline.pause.txid}` : undefined];
   const lagging = attached.find((each) => (between(each.waits_since, pipeline.at) ?? 0) > DELIVERY_SECONDS);
   if (lagging) return ["warning", "Delayed", `${lagging.destination} is lagging`];
+  const difference = summarize(differences);
+  if (difference) return ["warning", ...difference];
   if (pipeline.unattended) return ["warning", "Warning", "Maintenance is not running"];
   if (stalledSince(pipeline)) return ["warning", "Delayed", "Closing periods is overdue"];
   const first = pipeline.unfinished.find((each) => each.revision === 0);
@@ -44,7 +47,7 @@ function statusOf(pipeline: Pipeline): [kind: (typeof SEVERITIES)[number], label
 }
 
 /** A sort key that puts the pipelines that need attention first. */
-export const severity = (pipeline: Pipeline): number => SEVERITIES.indexOf(statusOf(pipeline)[0]);
+export const severity = (pipeline: Pipeline, differences: SourceDifference[]): number => SEVERITIES.indexOf(statusOf(pipeline, differences)[0]);
 
 export function progress(transaction: Unfinished): string {
   const run = transaction.claim_ended ? " Its DAG run has ended; a later run takes over." : "";
@@ -59,8 +62,8 @@ export function progress(transaction: Unfinished): string {
   }
 }
 
-export function Status({ pipeline }: { pipeline: Pipeline }) {
-  const [kind, label, detail] = statusOf(pipeline);
+export function Status({ pipeline, differences }: { pipeline: Pipeline; differences: SourceDifference[] }) {
+  const [kind, label, detail] = statusOf(pipeline, differences);
   return <><Badge kind={kind}>{label}</Badge>{detail && <small>{detail}</small>}{pipeline.drift.length > 0 && <small>Schema drift</small>}</>;
 }
 
