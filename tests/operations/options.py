@@ -5,9 +5,11 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from typing import Any
+from unittest.mock import patch
 
 from ratchet import Append, ConsumerGroup, Json, Route, Topic
 from ratchet.ledger.topics import LineTopic, Topics
@@ -17,6 +19,7 @@ from ratchet.testing import Record
 from .choices import STEPS, _when
 from .period_oracle import CALENDARS, LocalOracle
 from .periods import ClosingOperator
+from .recommendations import status_text
 from .records import Row
 from .routed import FOLLOWED, PARTITION, RECEIPTS, RoutedOperator
 from .servers import Servers
@@ -25,7 +28,7 @@ from .steps import Operator
 
 GROUP = "connect-receipts"
 NARROW, WIDE = "n int, ratio float, parts array<int>", "n decimal(38,2), ratio double, parts array<bigint>"
-OPTION_CHECKS = ("grand totals", "starts from a group", "reloaded route", "widened route")
+OPTION_CHECKS = ("grand totals", "starts from a group", "reloaded route", "widened route", "new topics")
 
 
 class TotalsOperator(Operator):
@@ -63,6 +66,28 @@ class StartingOperator(TotalsOperator, RoutedOperator):
     """The second topic has earlier records, which the route skips by a consumer group or an offset."""
 
     skipped = 5
+
+    def __init__(self, *arguments: Any):
+        super().__init__(*arguments)
+        self.enter_context(patch("ratchet.commands.status.request_topic_names", lambda: self.topic_names))
+        self.enter_context(patch("ratchet.commands.status.prompt_offsets", self.kafka_offsets))
+        self.enter_context(patch("ratchet.spec.loading.read_specs", lambda: ({NAME: self.spec}, {})))
+
+    @property
+    def topic_pattern(self) -> str:
+        """Each reload also widens or narrows the pattern. Nothing is drawn for it, so seeds keep their steps."""
+        return f"{NAME}|{RECEIPTS}|new_{'0' if self.model.reloads % 2 else '[0-9]'}"
+
+    def topic_names(self) -> list[str]:
+        """Topics without a route come and go as records arrive."""
+        return [NAME, RECEIPTS, f"{NAME}_old", *(f"new_{n}" for n in range(sum(self.db.produced) % 3))]
+
+    def check_verify(self) -> None:
+        super().check_verify()
+        expected = self.topic_names()[3 : 4 if self.model.reloads % 2 else None]
+        reported = re.findall(r"NEW TOPICS: no route reads topics? (.*?)\. Run", status_text(self))
+        assert reported == [", ".join(expected)] * bool(expected), f"status names {reported} instead of {expected}"
+        self.compared["new topics"] += len(reported)
 
     @property
     def model(self) -> RouteModel:

@@ -37,6 +37,7 @@ ROUTE = Route(Topic(RECEIPTS, value=Text("n bigint")), sinks=[Append(RECEIPTS, c
 
 class RoutedOperator(Operator):
     route = ROUTE
+    topic_pattern: str | None = None
     skipped = 0
     """The number of records in the second topic before those that follow the first."""
 
@@ -84,6 +85,7 @@ class RoutedOperator(Operator):
 def _pipeline(operator: RoutedOperator, *arguments: Any) -> Pipeline:
     spec = pipeline(*arguments)
     settings = {name: getattr(spec, name) for name in spec.model_fields_set - {"source", "sinks", "transform"}}
+    settings["topic_pattern"] = operator.topic_pattern
     return Pipeline(routes=[operator.route, Route(spec.source, sinks=spec.sinks, transform=spec.transform)], **settings)
 
 
