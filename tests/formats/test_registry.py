@@ -209,6 +209,15 @@ def test_an_id_is_asked_for_once_in_a_process():
     assert len(server.requests) == 1
 
 
+def test_rebuilt_registry_reuses_an_id(monkeypatch):
+    other = {**ONE, "fields": [{"name": "b", "type": "int"}, *ONE["fields"]]}
+    with answering(SCHEMA, (200, {"schema": json.dumps(other)})) as server:
+        assert read(AVRO, server.endpoint, framed(1, ONE, {"a": 1}))[0] == [[(1,)]]
+        later = asked.monotonic() + asked.CACHE_SECONDS
+        monkeypatch.setattr(asked, "monotonic", lambda: later)
+        assert read(AVRO, server.endpoint, framed(1, other, {"a": 2, "b": 3}))[0] == [[(2,)]]
+
+
 def test_a_reference_that_is_not_there_is_named():
     schema = (200, {"schema": json.dumps(ONE), "references": [{"name": "X", "subject": "a/b", "version": 3}]})
     with answering(schema, UNKNOWN) as server:

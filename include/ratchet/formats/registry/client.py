@@ -1,7 +1,7 @@
 """A client for schema registries that implement Confluent's REST API.
 
-Schema ids are immutable, so schemas are cached for the life of the process. Unknown ids are not cached here, because
-they may be registered later.
+A rebuilt registry can give an id to another schema, so the process caches schemas only briefly. Unknown ids are not
+cached here, because they may be registered later.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import ssl
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from time import monotonic
 from typing import Any, cast
 from urllib.parse import quote, urlsplit
 from uuid import UUID
@@ -29,6 +30,8 @@ ANSWER_SECONDS = 10
 """Read timeout."""
 RETRY_SECONDS = 15
 """How long transient failures are retried."""
+CACHE_SECONDS = 10
+"""Long enough for a burst of small tasks to share a request, and shorter than rebuilding a registry takes."""
 _MAX_REFERENCES = 50
 """Maximum length of a chain of references."""
 _ACCEPTED = "application/vnd.schemaregistry.v1+json, application/json"
@@ -88,8 +91,8 @@ class SchemaStore(dict[str, Endpoint], ABC):
         """Return a schema, or raise NoRow. `fetch` asks the registry."""
 
 
-_known: dict[tuple[str, str, SchemaId], RegisteredSchema] = {}
-"""Schemas by URL, subject and id. An id is unique only within a context, which the registry finds by the subject."""
+_known: dict[tuple[str, str, SchemaId], tuple[RegisteredSchema, float]] = {}
+"""Schemas and their expiry by URL, subject and id. An id is unique only within the context of a subject."""
 
 
 class Registry:
@@ -127,10 +130,11 @@ class Registry:
         if self._store is not None:
             subject = self._subject.removeprefix(self._context)
             return self._store.schema(self._connection, subject, number, lambda: self.fetch(number))
-        known = _known.get((self._url, self._subject, number))
-        if known is None:
-            known = _known[self._url, self._subject, number] = self.fetch(number)
-        return known
+        key = self._url, self._subject, number
+        known = _known.get(key)
+        if known is None or known[1] <= monotonic():
+            known = _known[key] = self.fetch(number), monotonic() + CACHE_SECONDS
+        return known[0]
 
     def fetch(self, number: SchemaId) -> RegisteredSchema:
         """Like `schema`, but always send a request."""
