@@ -20,6 +20,11 @@ select distinct pg_describe_object(classid, objid, 0) from pg_depend d
 where refclassid = 'pg_class'::regclass and refobjid = {0}::regclass and deptype = 'a' order by 1
 """
 """The triggers, rules and defaults that DROP VIEW would silently drop too."""
+_OPTIONS = """
+select format('alter view %s set (%s)', {0}, array_to_string(reloptions, ', ')) from pg_class
+where oid = to_regclass({0}) and reloptions is not null
+"""
+"""Restores options such as security_barrier, which even CREATE OR REPLACE VIEW resets."""
 _OWNER_AND_COMMENTS = """
 select format('alter view %s owner to %s', {0}, relowner::regrole) from pg_class where oid = {0}::regclass
 union all select format(
@@ -79,12 +84,15 @@ def create(conn: Connection, pipeline: str, sink: Sink, existing: list[str]) -> 
     )
     driver = conn.connection.driver_connection
     assert driver is not None, "the connection must be open"
+    options = driver.execute(sql.SQL(_OPTIONS).format(sql.Identifier(*sink.table).as_string(None))).fetchall()
     driver.execute(statement)
+    for (restore,) in options:
+        driver.execute(restore)
 
 
 @contextmanager
 def recreating(conn: Connection, pipeline: str, sink: Sink, changed: Sequence[str]) -> Generator[None]:
-    """Drop the view for the block, then restore it with its column order, owner, comments and privileges.
+    """Drop the view for the block, then restore it with its column order, options, owner, comments and privileges.
 
     The user's views remain, unless they use one of the `changed` columns.
     """
@@ -100,7 +108,7 @@ def recreating(conn: Connection, pipeline: str, sink: Sink, changed: Sequence[st
         )
     columns, properties, grants = (
         list(catalog.columns(conn, sink.table)),
-        read(_OWNER_AND_COMMENTS),
+        [*read(_OPTIONS), *read(_OWNER_AND_COMMENTS)],
         read(_GRANTS),
     )
     dependents = driver.execute(sql.SQL(_UNAFFECTED_VIEWS).format(view.as_string(None), list(changed))).fetchall()

@@ -1,4 +1,4 @@
-"""Checks of the ledger database: server, settings, schema, privileges, clock, pooler, publications and TLS."""
+"""Checks of the ledger database: server, settings, schema, privileges, clock, pooler, publications, views and TLS."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from ratchet.ledger.connection import BACKEND, Ledger, driver_of, is_direct
 from ratchet.operate.doctor.finding import Check, Finding, fault, ok, warning
 from ratchet.operate.doctor.publications import check_publications
 from ratchet.operate.doctor.versions import check_version
+from ratchet.operate.doctor.views import check_views
 from ratchet.operate.roles import lacking
 from ratchet.spec.quoting import shell_word
 
@@ -29,7 +30,7 @@ def checks(ledger: Ledger) -> Iterator[Check]:
     """Yield the database checks, which do not depend on any pipeline."""
     yield Check("ledger", partial(_server, ledger))
     for code, check in _CHECKS.items():
-        needs = frozenset({"ledger", "ledger-schema"} if code in ("rights", "publication") else {"ledger"})
+        needs = frozenset({"ledger", "ledger-schema"} if code in ("rights", "publication", "views") else {"ledger"})
         yield Check(code, partial(check, ledger), needs=needs)
 
 
@@ -175,5 +176,6 @@ _CHECKS = {
     "ledger-schema": _schema,
     "rights": _privileges,
     "publication": check_publications,
+    "views": check_views,
     "tls": _tls,
 }
