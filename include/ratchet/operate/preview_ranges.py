@@ -32,7 +32,7 @@ def next_records(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, most: in
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
         if line is None:
-            course = Course(resolve_start(spec, offsets).starts)
+            course = Course(resolve_start(conn, spec, offsets).starts)
         elif recreated := offsets_topics.recreated_topics(line.topics, offsets):
             raise TopicChanged(
                 f"{spec.name}: {titled([line.topics.names[n] for n in sorted(recreated)])} was recreated, and the "

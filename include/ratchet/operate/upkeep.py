@@ -16,6 +16,7 @@ from ratchet.protocol.compact import compact
 from ratchet.protocol.deadlines import abort_overdue
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
 from ratchet.protocol.expire import expire
+from ratchet.protocol.offsets import saved_starts
 from ratchet.protocol.offsets import topics as offsets_topics
 from ratchet.protocol.orphans import discard_finished
 from ratchet.protocol.plan import reached
@@ -87,13 +88,14 @@ def mirror(ledger: Ledger, spec: Pipeline, brokers: Kafka) -> str | None:
             return None
         source, offsets = reached(conn, line)
         topics = topic_rows.of_source(conn, spec.name, source)
+        starts = saved_starts.encode(conn, spec, line)
     offsets = topics.places(offsets_topics.present(offsets, line.topics))
-    group, names = f"ratchet-{spec.name}", {topic for topic, _ in offsets}
+    group, names = saved_starts.group_of(spec.name), {topic for topic, _ in offsets}
     if not offsets or any(brokers.ids(names).get(name) != topics.ids[name] for name in names):
         return None
     if brokers.mirrored(group, names) == offsets:
         return None
-    brokers.mirror(group, offsets)
+    brokers.mirror(group, offsets, starts)
     shown = (f"{p if len(line.topics) == 1 else f'{topic}-{p}'}: {at}" for (topic, p), at in sorted(offsets.items()))
     return f"consumer group {group} is at " + ", ".join(shown)
 

@@ -132,7 +132,7 @@ def planning_position(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -
     """Return where planning continues, and the starting offsets if the pipeline has no transactions yet."""
     line = read_line(conn, spec.name)
     if line is None:
-        begins = resolve_start(spec, offsets)
+        begins = resolve_start(conn, spec, offsets)
         return Course(begins.starts), begins
     course = course_of(conn, topics.as_joined(line, offsets))
     course = course.next if course.is_at_end else course

@@ -35,7 +35,7 @@ from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.interval import IntervalEnd, Stamps, interval_ends, millis, stamps_of
 from ratchet.source.lineage import EpochEnd, Lineage, LogComparison, compare_partitions
 from ratchet.source.metadata import MetadataClient, Subscription, describe_privilege
-from ratchet.source.offsets import GroupOffsets, KnownLogs, OpenTransaction, TopicOffsets
+from ratchet.source.offsets import GroupMetadata, GroupOffsets, KnownLogs, OpenTransaction, TopicOffsets
 from ratchet.source.port import SCHEMA, Origin
 from ratchet.source.properties import unfit_for_columnar
 from ratchet.source.topics import Place
@@ -104,6 +104,8 @@ class Kafka(MetadataClient):
             kept = self._kept(names, compacted=not isinstance(asked, Sequence) and asked.compacted)
             lookups = {start for name, start in known.lookups if name is None or name in topics.ids}
             groups = {each.name: self._group(each.name) for each in lookups if isinstance(each, ConsumerGroup)}
+            own = next((each.group for each in lookups if isinstance(each, GroupMetadata)), None)
+            metadata = self._group_metadata(own) if own and set(names) - set(known.topics.names) else {}
             beginning = self._list_offsets(topics, places, OffsetSpec.EARLIEST)
             latest = self._listed(topics, places, OffsetSpec.LATEST)
             logs = {} if known.lineages is None else self._compared(topics, known.lineages, latest, beginning)
@@ -129,6 +131,7 @@ class Kafka(MetadataClient):
                 kept_tombstones=kept,
                 times={each: self._since(topics, each, written) for each in lookups if isinstance(each, datetime)},
                 groups=groups,
+                group_metadata={p: metadata[topics.place(p)] for p in places if topics.place(p) in metadata},
             )
 
         named = asked if isinstance(asked, Sequence) else [*asked.names]
@@ -142,14 +145,17 @@ class Kafka(MetadataClient):
         first = self._with_retries(lookup, describe_privilege(offsets.topics.names))
         return {p: first[p] if 0 <= first[p] < offsets.stable[p] else offsets.stable[p] for p in partitions}
 
-    def mirror(self, group: str, offsets: Mapping[Place, int]) -> None:
+    def mirror(self, group: str, offsets: Mapping[Place, int], metadata: Mapping[Place, str] | None = None) -> None:
         """Set the committed offsets of a consumer group to exactly `offsets`, {place: next offset}, back or forth.
 
         The group is for monitoring tools to look at and must have no members: GroupHasMembers if it has, UnknownTopic
         for a partition that is not there; then nothing is set. Kafka forgets the offsets of such a group when they were
         not set for `offsets.retention.minutes`, a week by default.
         """
-        wanted = {TopicPartition(*place): OffsetAndMetadata(offset) for place, offset in offsets.items()}
+        wanted = {
+            TopicPartition(*place): OffsetAndMetadata(offset, (metadata or {}).get(place, ""))
+            for place, offset in offsets.items()
+        }
         names = sorted({topic for topic, _ in offsets})
         named = titled([repr(name) for name in names])
 
@@ -274,6 +280,14 @@ class Kafka(MetadataClient):
         if committed and not states:
             raise client_errors.CoordinatorNotAvailableError(f"no broker lists consumer group {name!r}")
         return GroupOffsets(name, bool(states - {"Empty", "Dead"}), committed)
+
+    def _group_metadata(self, name: str) -> dict[Place, str]:
+        try:
+            fetched = self._open().list_group_offsets({name: None})[name]
+        except client_errors.GroupAuthorizationFailedError:
+            # Runs do not need access to the group, and without it maintenance has saved nothing there.
+            return {}
+        return {(tp.topic, tp.partition): each.metadata or "" for tp, each in fetched.items() if each.offset >= 0}
 
     def _count(self, r: OffsetRange) -> int:
         return sum(map(len, self._committed(r)))

@@ -43,7 +43,14 @@ class GroupOffsets:
     committed: Mapping[tuple[str, int], int]
 
 
-StartLookups = tuple[tuple[str | None, datetime | ConsumerGroup], ...]
+@dataclass(frozen=True)
+class GroupMetadata:
+    """Requests the metadata of a group's offsets, if Kafka has a topic that the pipeline has not started."""
+
+    group: str
+
+
+StartLookups = tuple[tuple[str | None, datetime | ConsumerGroup | GroupMetadata], ...]
 """Starting positions to look up, each with the topic that needs it if it exists, or None for any topic."""
 
 
@@ -72,7 +79,7 @@ class TopicOffsets:
 
     If a data interval was given, `wanted` is its end offset and `ahead` has the future-dated records before that. If a
     timestamp was given, `since` is the first offset at or after it, or the end of the log if there is none.
-    `times` and `groups` have the results of `KnownLogs.lookups`.
+    `times`, `groups` and `group_metadata` have the results of `KnownLogs.lookups`.
 
     `kept_tombstones` is the tombstone retention, or None if the topics are not compacted.
 
@@ -93,6 +100,7 @@ class TopicOffsets:
     kept_tombstones: timedelta | None = None
     times: Mapping[datetime, Mapping[int, int]] = field(default_factory=dict[datetime, Mapping[int, int]])
     groups: Mapping[str, GroupOffsets] = field(default_factory=dict[str, GroupOffsets])
+    group_metadata: Mapping[int, str] = field(default_factory=dict[int, str])
 
     @property
     def title(self) -> str:
@@ -126,6 +134,7 @@ class TopicOffsets:
             self.kept_tombstones,
             {time: only(offsets) for time, offsets in self.times.items()},
             self.groups,
+            only(self.group_metadata),
         )
 
     def same(self, partition: int, until: int) -> int:

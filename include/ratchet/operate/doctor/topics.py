@@ -3,23 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
-from ratchet.errors import RatchetError, RecordsLost, SpecError, TombstonesLost, TopicChanged
+from ratchet.errors import RatchetError, RecordsLost, TombstonesLost, TopicChanged
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line
 from ratchet.ledger.topics import titled
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
+from ratchet.operate import start_check
 from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, warning
 from ratchet.operate.snapshot.lag import lags, topics_to_query
 from ratchet.protocol import tombstones
-from ratchet.protocol.backlog import planning_position
-from ratchet.protocol.offsets import route_rules, topics
+from ratchet.protocol.offsets import route_rules, saved_starts, topics
 from ratchet.protocol.offsets.generations import lineages
-from ratchet.protocol.offsets.start import lookups, read_start
+from ratchet.protocol.offsets.start import read_start
 from ratchet.protocol.plan import check_readable, course_of
 from ratchet.source.kafka import Kafka
 from ratchet.source.offsets import KnownLogs
@@ -125,23 +124,17 @@ def _begin(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator
 
 
 def _unusable_start(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline, line: Line | None) -> Iterator[Finding]:
-    """Warn if the next run could not start from a consumer group, or from the time that a route names."""
-    known = KnownLogs(line.topics) if line else KnownLogs()
-    if not (wanted := lookups(spec, known.topics)):
-        return
-    with Kafka(dict(kafka)) as client:
-        offsets = client.offsets(spec.source, known=replace(known, lookups=wanted))
-    try:
+    if start_check.is_pending(spec, line):
+        offsets = start_check.fetch_offsets(kafka, spec, line)
         with ledger.snapshot() as conn:
-            planning_position(conn, spec, offsets)
-    except SpecError as error:
-        problem, _, remedy = str(error).partition("; no transaction was started. ")
-        yield warning("begin", problem, remedy)
+            refusal = start_check.refusal(conn, spec, line, offsets)
+        if refusal:
+            yield warning("begin", *refusal)
 
 
 def _skipped_after_restore(kafka: Mapping[str, str], spec: Pipeline, line: Line | None) -> Iterator[Finding]:
-    """Warn if a topic will start at its end although the pipeline's consumer group shows that it was read before."""
-    option, group = "join" if line else "begin", f"ratchet-{spec.name}"
+    """Warn if a topic will start at its end although an earlier release, which saved no start, has read it."""
+    option, group = "join" if line else "begin", saved_starts.group_of(spec.name)
     latest = [each.source for each in spec.routes or [spec] if getattr(each.source, option) == "latest"]
     if not latest:
         return
@@ -151,6 +144,9 @@ def _skipped_after_restore(kafka: Mapping[str, str], spec: Pipeline, line: Line 
             new = set(client.topics(spec.source, known).names).difference(known.names if known else ())
             new = {name for name in new if any(each.wants(name) for each in latest)}
             read = sorted({topic for topic, _ in client.mirrored(group, new)}) if new else []
+        if read:
+            offsets = start_check.fetch_offsets(kafka, spec, line)
+            read = sorted(set(read) - {offsets.topics.name(p) for p, text in offsets.group_metadata.items() if text})
     except RatchetError as error:
         # Runs do not need access to the group.
         yield warning("begin", f"not checked: {error}", f"Run `ratchet explain {error.code}` for the remedy.")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 
@@ -14,8 +14,9 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import ranges, sources
 from ratchet.ledger.topics import Topics, of_line
 from ratchet.ledger.work import utc
+from ratchet.protocol.offsets import saved_starts
 from ratchet.protocol.offsets.groups import group_starts
-from ratchet.source.offsets import StartLookups, TopicOffsets
+from ratchet.source.offsets import GroupMetadata, StartLookups, TopicOffsets
 from ratchet.spec.consumer_group import ConsumerGroup
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.routes import differ_in_begin
@@ -38,6 +39,13 @@ class StartingOffsets:
     logs: dict[int, int]
     routes: Mapping[str, str] = field(default_factory=dict[str, str])
     """The rule of each route's topic, including absent ones, unless one rule also covers routes added later."""
+    saved_in: str = ""
+    """The consumer group whose saved offsets replaced `"latest"`, if any."""
+
+    @property
+    def origin(self) -> str:
+        """A suffix for messages that name the rule."""
+        return self.saved_in and f" as an earlier start saved it in consumer group {self.saved_in}"
 
     def rule_of(self, topic: str) -> str | None:
         return self.routes.get(topic) if self.routes else self.rule
@@ -45,10 +53,10 @@ class StartingOffsets:
     def __str__(self) -> str:
         positions = [f"{self.topics.said(p)} at {offset}" for p, offset in sorted(self.starts.items())]
         more = f" and {len(positions) - _LISTED_PARTITIONS} more" if len(positions) > _LISTED_PARTITIONS else ""
-        before = sum(offset - self.logs[p] for p, offset in self.starts.items())
+        before = sum(max(offset - self.logs[p], 0) for p, offset in self.starts.items())
         skipped = f"; {before:,} earlier offsets in Kafka are skipped" if before else ""
         return (
-            f"the pipeline starts with begin={_short(self.rule)}: "
+            f"the pipeline starts with begin={_short(self.rule)}{self.origin}: "
             f"{', '.join(positions[:_LISTED_PARTITIONS])}{more}{skipped}"
         )
 
@@ -56,17 +64,33 @@ class StartingOffsets:
     def read(cls, topics: Topics, stored: Mapping[str, Any]) -> StartingOffsets:
         """Parse the form that the ledger stores."""
         starts, logs = _from_json(stored["starts"]), _from_json(stored["logs"])
-        return cls(topics, stored["rule"], starts, logs, stored.get("routes", {}))
+        return cls(topics, stored["rule"], starts, logs, stored.get("routes", {}), stored.get("saved_in", ""))
 
     @property
     def stored(self) -> dict[str, Any]:
         """The form that the ledger and the history store."""
-        routes = {"routes": self.routes} if self.routes else {}
-        return {"rule": self.rule, "starts": _to_json(self.starts), "logs": _to_json(self.logs), **routes}
+        optional = {name: value for name, value in (("routes", self.routes), ("saved_in", self.saved_in)) if value}
+        return {"rule": self.rule, "starts": _to_json(self.starts), "logs": _to_json(self.logs), **optional}
 
 
-def resolve_start(spec: Pipeline, offsets: TopicOffsets) -> StartingOffsets:
+def resolve_start(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> StartingOffsets:
     """Return the offsets at which the pipeline would start now. Raises the errors of `resolve_topic`."""
+    return with_saved_starts(conn, spec, _apply_rules(spec, offsets), offsets)
+
+
+def with_saved_starts(
+    conn: Connection, spec: Pipeline, start: StartingOffsets, offsets: TopicOffsets
+) -> StartingOffsets:
+    """Replace `"latest"` with the offsets that it gave before the ledger was restored."""
+    saved = saved_starts.decode(conn, spec.name, offsets)
+    if saved and not start.routes and spec.source.join == "earliest":
+        # The other topics have appeared since the first run.
+        saved = offsets.beginning | saved
+    saved = {p: offset for p, offset in saved.items() if start.rule_of(start.topics.name(p)) == "latest"}
+    return replace(start, starts=start.starts | saved, saved_in=saved_starts.group_of(spec.name)) if saved else start
+
+
+def _apply_rules(spec: Pipeline, offsets: TopicOffsets) -> StartingOffsets:
     if not (spec.routes and (differ_in_begin(spec.routes) or isinstance(spec.source.begin, dict | ConsumerGroup))):
         starts = resolve_topic(spec.name, spec.source, offsets)
         return StartingOffsets(offsets.topics, spec.source.rule, starts, dict(offsets.beginning))
@@ -112,6 +136,11 @@ def times(spec: Pipeline) -> tuple[datetime, ...]:
 
 def lookups(spec: Pipeline, started: Topics) -> StartLookups:
     """Return the groups and the routes' own timestamps to look up for topics that have not started yet."""
+    saved = ((None, GroupMetadata(saved_starts.group_of(spec.name))),) if saved_starts.is_needed(spec) else ()
+    return (*saved, *_begin_lookups(spec, started))
+
+
+def _begin_lookups(spec: Pipeline, started: Topics) -> StartLookups:
     if not spec.routes:
         return ((None, spec.source.begin),) if isinstance(spec.source.begin, ConsumerGroup) and not started else ()
     return tuple(
@@ -127,7 +156,7 @@ def decide(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> StartingO
     """Choose the offsets of a pipeline that starts in this database transaction."""
     for each in spec.routes or [spec]:
         reject_future(conn, spec.name, each.source.begin)
-    return resolve_start(spec, offsets)
+    return resolve_start(conn, spec, offsets)
 
 
 def reject_future(conn: Connection, pipeline: str, begin: Beginning) -> None:

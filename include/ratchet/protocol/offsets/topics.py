@@ -20,7 +20,7 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import pipelines, ranges, topics
 from ratchet.ledger.topics import Topics, titled
 from ratchet.protocol.offsets.route_rules import own_starts
-from ratchet.protocol.offsets.start import StartingOffsets, read_start, reject_future, resolve_topic
+from ratchet.protocol.offsets.start import StartingOffsets, read_start, reject_future, resolve_topic, with_saved_starts
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.consumer_group import ConsumerGroup
 from ratchet.spec.pipeline import Pipeline
@@ -78,10 +78,12 @@ def _start_of(conn: Connection, spec: Pipeline, line: Line, offsets: TopicOffset
     topic = next((route.source for route in spec.routes if route.source.title == name), None)
     if topic is None or not _has_own_begin(conn, spec, line, topic):
         where = own.beginning if spec.source.join == "earliest" else own.stable
-        return StartingOffsets(offsets.topics, spec.source.join, where, own.beginning)
-    reject_future(conn, spec.name, topic.begin)
-    first = resolve_topic(spec.name, topic, own, number)
-    return StartingOffsets(offsets.topics, topic.rule, first, own.beginning, {name: topic.rule})
+        start = StartingOffsets(offsets.topics, spec.source.join, where, own.beginning)
+    else:
+        reject_future(conn, spec.name, topic.begin)
+        first = resolve_topic(spec.name, topic, own, number)
+        start = StartingOffsets(offsets.topics, topic.rule, first, own.beginning, {name: topic.rule})
+    return with_saved_starts(conn, spec, start, own)
 
 
 def _has_own_begin(conn: Connection, spec: Pipeline, line: Line, topic: Topic) -> bool:
@@ -136,7 +138,8 @@ def describe_join(start: StartingOffsets) -> str:
     """Describe a newly added topic and its starting offsets in one line."""
     names = titled([*start.topics.by_topic(start.starts)])
     positions = ", ".join(f"{start.topics.said(p)} at {offset}" for p, offset in start.starts.items())
-    return f"added {names} to the pipeline with {'begin' if start.routes else 'join'}={start.rule}: {positions}"
+    option = "begin" if start.routes else "join"
+    return f"added {names} to the pipeline with {option}={start.rule}{start.origin}: {positions}"
 
 
 def describe_absent(spec: Pipeline, in_kafka: Topics) -> str | None:

@@ -1,0 +1,58 @@
+"""A copy of the starting offsets in Kafka, so that `"latest"` means the same after the ledger is restored.
+
+Maintenance saves each partition's start in the metadata of its offset in the pipeline's consumer group. The copy also
+has the number of times that the pipeline was dropped, so a recreated pipeline ignores its predecessor's.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from sqlalchemy import Connection, func, select
+
+from ratchet.ledger.rows import Line
+from ratchet.ledger.schema import drops, ranges
+from ratchet.ledger.topics import number_of
+from ratchet.source.offsets import TopicOffsets
+from ratchet.spec.pipeline import Pipeline
+
+_METADATA = re.compile(r"ratchet start=(\d+) drops=(\d+)")
+
+
+def group_of(pipeline: str) -> str:
+    return f"ratchet-{pipeline}"
+
+
+def is_needed(spec: Pipeline) -> bool:
+    return any("latest" in (each.source.begin, each.source.join) for each in spec.routes or [spec])
+
+
+def encode(conn: Connection, spec: Pipeline, line: Line) -> Mapping[tuple[str, int], str]:
+    """Return the metadata for each topic and partition."""
+    if not is_needed(spec):
+        return {}
+    c, dropped = ranges.c, _count_drops(conn, spec.name)
+    # A truncated or recreated topic has a further start, which can be lower.
+    query = select(c.partition, func.min(c.until_offset)).where(c.pipeline == spec.name, c.txid == 0)
+    starts = {p: start for p, start in conn.execute(query.group_by(c.partition)) if number_of(p) < len(line.topics)}
+    return {line.topics.place(p): f"ratchet start={start} drops={dropped}" for p, start in starts.items()}
+
+
+def decode(conn: Connection, pipeline: str, offsets: TopicOffsets) -> dict[int, int]:
+    """Return the saved start of each partition, for the topics that have any.
+
+    A start can precede the log's, in which case planning reports the deleted records as lost.
+    """
+    if not offsets.group_metadata:
+        return {}
+    dropped = _count_drops(conn, pipeline)
+    matches = {p: _METADATA.fullmatch(text) for p, text in offsets.group_metadata.items()}
+    saved = {p: int(match[1]) for p, match in matches.items() if match and int(match[2]) == dropped}
+    topics = set(map(number_of, saved))
+    # A partition that was added later has only newer records.
+    return {p: min(saved.get(p, 0), end) for p, end in offsets.stable.items() if number_of(p) in topics}
+
+
+def _count_drops(conn: Connection, pipeline: str) -> int:
+    return conn.execute(select(func.count()).where(drops.c.pipeline == pipeline)).scalar_one()

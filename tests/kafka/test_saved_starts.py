@@ -1,0 +1,95 @@
+"""After a restore, "latest" gives the offsets that it gave the first time."""
+
+from functools import partial
+from uuid import uuid4
+
+import pytest
+from kafka import TopicPartition
+from kafka.admin import NewPartitions
+
+from ratchet import Append, Pipeline, Topic
+from ratchet.errors import RecordsLost
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.work import Run
+from ratchet.operate.deletion.drop import drop
+from ratchet.operate.doctor.topics import _begin
+from ratchet.operate.migrate import migrate
+from ratchet.operate.next_plan import upcoming
+from ratchet.operate.upkeep import mirror
+from ratchet.protocol.begin import begin
+from ratchet.testing.sandbox import _database
+from tests.ledger.staging import always_active
+from tests.until import until
+
+from .driven import Driven, send
+from .test_consumer_groups import VALUE, plan, routed, single
+from .test_consumer_groups import driven as driven
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def backup(driven):
+    """A second ledger, which receives only the steps that precede the backup."""
+    with _database(driven.ledger.url) as url, Ledger(url) as ledger:
+        yield Driven(ledger, driven.client, driven.properties)
+
+
+def start(driven, spec):
+    migrate(driven.ledger.url, [spec])
+    offsets = partial(driven.client.offsets, spec.source)
+    begin(driven.ledger, spec, Run(spec.name, uuid4().hex), offsets, always_active)
+    mirror(driven.ledger, spec, driven.client)
+
+
+def joining(topics):
+    source = Topic(topics, value=VALUE, join="latest")
+    return Pipeline(name="p", source=source, sinks=[Append("t", columns="a bigint")])
+
+
+@pytest.mark.parametrize("case", ["begin", "route", "join", "added route"])
+def test_restore_skips_nothing(driven, backup, make_topic, case):
+    other, topic = make_topic(), make_topic()
+    routes = routed({other: "earliest", topic: "latest"})
+    earlier, spec = {
+        "begin": (None, single(topic, "latest")),
+        "route": (None, routes),
+        "join": (joining([other]), joining([other, topic])),
+        "added route": (routed({other: "earliest"}), routes),
+    }[case]
+    for each in (driven, backup) if earlier else ():
+        start(each, earlier)
+    send(driven.properties, topic, 2)
+    start(driven, spec)
+    send(driven.properties, topic, 2)
+    if not spec.routes:
+        driven.finish(spec, driven.begin(spec, "lost"), "lost")
+        assert mirror(driven.ledger, spec, driven.client)
+    driven.client.admin.create_partitions({topic: NewPartitions(2)})
+    until("the partition exists", lambda: len(driven.client.offsets(topic).stable) == 2)
+    send(driven.properties, topic, 2, partitions=2)
+    migrate(backup.ledger.url, [spec])
+    assert [each.severity for each in _begin(backup.properties, backup.ledger, spec)] == ["ok"]
+    if not earlier:
+        preview = upcoming(backup.ledger, spec, partial(backup.client.offsets, spec.source))
+        assert "saved it in consumer group ratchet-p" in preview.begins
+    assert plan(backup, spec) == [(topic, 0, 2), (topic, 0, 3), (topic, 0, 4), (topic, 1, 0)]
+
+
+def test_deleted_records_are_reported(driven, backup, make_topic):
+    spec = single(topic := make_topic(), "latest")
+    start(driven, spec)
+    send(driven.properties, topic, 3)
+    driven.client.admin.delete_records({TopicPartition(topic, 0): 2})
+    with pytest.raises(RecordsLost):
+        plan(backup, spec)
+
+
+def test_recreated_pipeline_starts_at_the_end(driven, make_topic):
+    spec = single(topic := make_topic(), "latest")
+    start(driven, spec)
+    send(driven.properties, topic, 3)
+    drop(driven.ledger, "p", "a test", "me")
+    start(driven, spec)
+    send(driven.properties, topic, 1)
+    assert plan(driven, spec) == [(topic, 0, 3)]
