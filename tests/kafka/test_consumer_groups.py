@@ -12,6 +12,7 @@ from kafka import TopicPartition
 
 from ratchet import Append, ConsumerGroup, Json, Pipeline, Route, Topic
 from ratchet.commands.preview import preview
+from ratchet.commands.status import status
 from ratchet.errors import NotGranted, SpecError
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.doctor.topics import _begin
@@ -154,6 +155,32 @@ def test_preview_starts_at_the_group(driven, make_topic, group, monkeypatch, cap
     assert [row["a"] for row in json.loads(capsys.readouterr().out)["sinks"]["t0"]] == [1, 2]
 
 
+@pytest.mark.parametrize("added_later", [False, True])
+def test_status_explains_a_refused_begin(driven, make_topic, group, monkeypatch, capsys, added_later):
+    first, topic = make_topic(), make_topic()
+    for each in (first, topic):
+        send(driven.properties, each, 3)
+    if added_later:
+        plan(driven, routed({first: "earliest"}))
+    monkeypatch.setenv("RATCHET_LEDGER_URL", driven.ledger.url)
+    monkeypatch.setenv("RATCHET_KAFKA", json.dumps(driven.properties))
+    monkeypatch.setattr("ratchet.commands.retained_offsets._PATIENCE_SECONDS", 60)
+
+    def report(begin):
+        spec = routed({first: "earliest", topic: begin}) if added_later else single(topic, begin)
+        migrate(driven.ledger.url, [spec])
+        monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: spec)
+        capsys.readouterr()
+        status("p")
+        return capsys.readouterr().out
+
+    with member(driven.properties, group.name, [topic], 2):
+        assert "has live members, so its offsets can still change. Stop its consumers" in report(group)
+    assert "WARNING" not in report(group)
+    assert "offset 9 is out of range" in report({0: 9})
+    assert "is in the future" in report(datetime(2999, 1, 1, tzinfo=UTC))
+
+
 def test_topic_created_after_the_takeover(driven, make_topic, group):
     topic, later = make_topic(), uuid4().hex
     send(driven.properties, topic, 2)
@@ -168,3 +195,9 @@ def test_topic_created_after_the_takeover(driven, make_topic, group):
 def test_missing_privilege_is_named(bobs):
     with Kafka(bobs) as client, pytest.raises(NotGranted, match="DESCRIBE on consumer group 'old'"):
         client._group("old")
+
+
+@pytest.mark.all
+def test_saved_starts_need_no_privilege(bobs):
+    with Kafka(bobs) as client:
+        assert client._group_metadata("old") == {}

@@ -12,6 +12,8 @@ from ratchet.commands.context import kafka_properties
 from ratchet.errors import RatchetError
 
 if TYPE_CHECKING:
+    from sqlalchemy import Connection
+
     from ratchet.ledger.rows import Line
     from ratchet.source.offsets import TopicOffsets
     from ratchet.spec.pipeline import Pipeline
@@ -52,6 +54,37 @@ def request_topic_names() -> Callable[[], list[str] | None]:
         return None
 
     return _start(fetch)
+
+
+def request_start_warning(conn: Connection, spec: Pipeline, line: Line | None) -> Callable[[], str | None]:
+    """Start checking a `begin` that has yet to take effect. The result says why runs refuse it, if they do."""
+    from ratchet.operate import start_check
+
+    if not start_check.is_pending(spec, line):
+        return lambda: None
+    unchecked = f"begin was not checked, because Kafka gave no offsets. Run `ratchet doctor {spec.name}`."
+    try:
+        properties = kafka_properties()
+    except RatchetError:
+        return lambda: unchecked
+
+    def fetch() -> TopicOffsets | RatchetError:
+        try:
+            return start_check.fetch_offsets(properties, spec, line)
+        except RatchetError as error:
+            return error
+
+    response = _start(fetch)
+
+    def warning() -> str | None:
+        if (offsets := response()) is None:
+            return unchecked
+        if isinstance(offsets, RatchetError):
+            return f"begin was not checked: {offsets}"
+        refusal = start_check.refusal(conn, spec, line, offsets)
+        return f"no new records can be loaded: {'. '.join(refusal)}" if refusal else None
+
+    return warning
 
 
 def _start(request: Callable[[], T]) -> Callable[[], T | None]:

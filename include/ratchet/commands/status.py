@@ -10,7 +10,12 @@ import typer
 
 from ratchet.commands.context import JSON, NAME, ledger_of_environment, print_json
 from ratchet.commands.output import print_lines
-from ratchet.commands.retained_offsets import prompt_offsets, request_topic_names, retained_offsets
+from ratchet.commands.retained_offsets import (
+    prompt_offsets,
+    request_start_warning,
+    request_topic_names,
+    retained_offsets,
+)
 from ratchet.errors import RatchetError
 
 if TYPE_CHECKING:
@@ -35,6 +40,7 @@ def status(
     ] = None,
 ) -> None:
     """Show each pipeline's head, alerts, unfinished work, stale periods, and how far back it can be corrected."""
+    from ratchet.ledger.transactions import read_line
     from ratchet.operate.delivery import undelivered_totals
     from ratchet.operate.project.mirrors import new_topics
     from ratchet.operate.snapshot.run_rate import find_excessive_runs
@@ -47,6 +53,7 @@ def status(
     listed = (_LISTED if name else 0) if last is None else last
     topic_names = request_topic_names() if any(spec.topic_pattern for spec in specs) else lambda: None
     with ledger_of_environment() as ledger, ledger.snapshot() as conn:
+        starts = {spec.name: request_start_warning(conn, spec, read_line(conn, spec.name)) for spec in specs}
         undelivered = {spec.name: undelivered_totals.addresses(conn, spec) for spec in specs}
         key_warnings = {spec.name: key_exemptions.warning(conn, spec) for spec in specs}
         by_name = statuses(conn, [spec.name for spec in specs])
@@ -54,6 +61,7 @@ def status(
             _with_versions(conn, spec, by_name[spec.name], listed, alone=bool(name), everything=everything)
             for spec in specs
         ]
+        start_warnings = {pipeline: wait() for pipeline, wait in starts.items()}
     results = [
         replace(
             each,
@@ -61,6 +69,7 @@ def status(
             undelivered_totals=undelivered[spec.name],
             new_topics=new_topics(spec, topic_names(), lambda: read_specs()[0].values()),
             key_warning=key_warnings[spec.name],
+            start_warning=start_warnings[spec.name],
         )
         for spec, each in zip(specs, results, strict=True)
     ]

@@ -213,6 +213,8 @@ class Status:
     """Set by `ratchet status` if the spec has a `topic_pattern`."""
     source_differences: tuple[SourceDifference, ...] = ()
     """The mirrored tables that differ from their source. Set by `ratchet status`."""
+    start_warning: str | None = None
+    """Set by `ratchet status` if runs refuse a topic's `begin`, or if that could not be checked."""
 
     @property
     def in_progress(self) -> tuple[Standing, ...]:
