@@ -30,8 +30,9 @@ def deployed(servers, holds, scratch):
     """Return a function that gives a running pipeline. Commit 837a62c5 created the ledger and loaded `upgraded`."""
     pipelines = {name: Deployment(name, servers, holds) for name in ("daily", "interval", "manual", "arriving")}
     pipelines["upgraded"] = Deployment("upgraded", servers, holds, partitions=1)
-    pipelines["offline"] = Deployment("offline", servers, holds)
-    pipelines["offline"].produce_days(DAYS[:1])
+    for name in ("offline", "cancelled"):
+        pipelines[name] = Deployment(name, servers, holds)
+        pipelines[name].produce_days(DAYS[:1])
     for name in ("daily", "interval", "upgraded"):
         pipelines[name].produce_days()
     release = extract(FORMAT_3, scratch / "backfill-release", "include/ratchet")

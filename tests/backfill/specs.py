@@ -1,6 +1,7 @@
 """The pipelines' common spec. Commit 837a62c5 imports this module too."""
 
 import os
+import time
 from pathlib import Path
 
 import pyarrow as pa
@@ -28,6 +29,8 @@ def transform(records: pa.Table) -> dict[str, pa.Table]:
     """Multiply `v` by a factor from a file, which stands for lookup data that the code hash cannot see."""
     name = records["pipeline"][0].as_py()
     path = Path(os.environ["RATCHET_TEST_HOLDS"], f"{name}.factor")
+    while path.with_suffix(".wait").exists():
+        time.sleep(0.1)
     factor = int(path.read_text()) if path.exists() else 1
     rows = records.drop_columns("v").append_column("v", pc.multiply(records["v"], factor))
     return {f"{name}_rows": rows, f"{name}_sums": rows}

@@ -36,6 +36,25 @@ def test_thirty_days(deployed, name, active, backwards, factor):
         assert f"Rows before and after: {name}_rows" in run["note"]
 
 
+def test_cancelling_in_airflow_cancels_queued_replays(deployed):
+    pipeline = deployed("cancelled")
+    queue = "select txid from ratchet.replays where pipeline = 'cancelled'"
+    pipeline.wait_in_spark(True)
+    try:
+        pipeline.start_backfill(pipeline.midnight(DAYS[0]), pipeline.midnight(DAYS[1]), reprocess="completed")
+        until("a replay is running", pipeline.unfinished)
+        assert pipeline.query(queue) == [(2,)]
+        pipeline.end_backfills()
+        until("maintenance has emptied the queue", lambda: not pipeline.query(queue), 180)
+    finally:
+        pipeline.wait_in_spark(False)
+    until("the run has ended", lambda: not pipeline.active(), 180)
+    ((run_id,),) = pipeline.query("select run_id from ratchet.requests where pipeline = 'cancelled'")
+    run = pipeline.run(run_id)
+    assert run["state"] == "failed" and "transaction 2 was cancelled" in run["note"]
+    assert pipeline.replay_counts() == {1: 1}
+
+
 def test_scheduler_kill(deployed, servers):
     pipeline = deployed("interval")
     before = pipeline.replay_counts()

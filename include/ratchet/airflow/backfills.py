@@ -1,22 +1,57 @@
-"""Removes the parameters that a Backfill's run has inherited from an earlier run with the same logical date.
-
-Airflow keeps a reused run's `conf` unless the Backfill has its own. A task cannot tell the two apart, so this listener
-does it in the scheduler, before any task starts.
-"""
+"""A listener in the scheduler that acts on the state of Backfills, which tasks cannot read."""
 
 from __future__ import annotations
 
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from airflow.listeners import hookimpl
 
-from ratchet.airflow.run_launcher import PREVIEW, is_pipeline_run
+from ratchet.airflow.run_launcher import CANCELLED, PREVIEW, is_pipeline_run
+
+_REPORTED_FOR = timedelta(hours=1)
+"""How long a failed run is reported, because its replays remain in the queue."""
 
 
 @hookimpl
 def on_dag_run_running(dag_run: Any) -> None:
-    if dag_run.backfill_id is None or not dag_run.conf or not is_pipeline_run(dag_run):
-        return
-    if not dag_run.backfill.dag_run_conf:
+    if dag_run.backfill_id is not None:
+        _drop_inherited_parameters(dag_run)
+    elif _is_maintenance(dag_run.dag) and (cancelled := _cancelled_runs(dag_run)):
+        dag_run.conf = {**(dag_run.conf or {}), CANCELLED: cancelled}
+
+
+def _drop_inherited_parameters(dag_run: Any) -> None:
+    """Airflow keeps a reused run's `conf` unless the Backfill has its own."""
+    if dag_run.conf and is_pipeline_run(dag_run) and not dag_run.backfill.dag_run_conf:
         parameters = {PREVIEW, *dag_run.dag.params}
         dag_run.conf = {name: value for name, value in dag_run.conf.items() if name not in parameters}
+
+
+def _is_maintenance(dag: Any) -> bool:
+    return dag is not None and dag.has_task("upkeep_0") and dag.get_task("upkeep_0").task_type == "UpkeepOperator"
+
+
+def _cancelled_runs(dag_run: Any) -> list[list[Any]]:
+    """List the runs that were active when their Backfill was cancelled. Airflow stops only queued runs."""
+    from airflow.models.backfill import Backfill
+    from airflow.models.dagrun import DagRun
+    from sqlalchemy import select
+    from sqlalchemy.orm import object_session
+
+    session = object_session(dag_run)
+    if session is None:
+        return []
+    run, backfill = DagRun.__table__.c, Backfill.__table__.c
+    ended_since = (run.end_date > backfill.completed_at) & (run.end_date > datetime.now(UTC) - _REPORTED_FOR)
+    query = select(run.dag_id, run.run_id, run.clear_number).where(
+        run.backfill_id == backfill.id,
+        # Cancelling pauses and completes a Backfill. Otherwise it completes only after its runs.
+        backfill.is_paused,
+        backfill.completed_at.is_not(None),
+        (run.state == "running") | ((run.state == "failed") & ended_since),
+    )
+    conn = session.connection()
+    # This is the scheduler's own transaction, which an error must not abort.
+    with conn.begin_nested():
+        return [list(row) for row in conn.execute(query)]

@@ -17,7 +17,7 @@ from airflow.sdk.exceptions import AirflowFailException
 from ratchet.airflow import connections, halted
 from ratchet.airflow.progress import log_progress
 from ratchet.airflow.run import START, activity, has_ended, run_of, withheld
-from ratchet.airflow.run_launcher import REPLAY, begins_to_come, is_paused, run_id_for, start_run
+from ratchet.airflow.run_launcher import CANCELLED, REPLAY, begins_to_come, is_paused, run_id_for, start_run
 from ratchet.errors import BrokerUnreachable, GroupHasMembers, Locked, NotGranted, RatchetError, UnknownTopic
 from ratchet.ledger.work import Run, counted, turn_of
 from ratchet.logs import about, get_logger, quiet_clients
@@ -50,6 +50,7 @@ Every minute, for each pipeline, this DAG:
 - aborts attempts that have timed out, and frees the transactions of runs that are no longer active;
 - removes the staged data of finished transactions, compacts deltas older than `keep_deltas`, and deletes rows past
   their sink's retention;
+- cancels the queued replays of cancelled Backfills;
 - prunes history older than `keep_history`;
 - deletes kept records older than `keep_records`, and copies from Kafka those that earlier transactions lack;
 - copies the committed offsets to the consumer group `ratchet-NAME` for monitoring tools;
@@ -145,6 +146,7 @@ class Pass:
             with ledger.begin() as conn:
                 # By itself: it locks the lines, as a commit does.
                 attention.record_maintenance(conn, [spec.name for spec in specs])
+            self._cancel_backfills(ledger, specs)
             with ledger.begin() as conn:
                 needy = attention.needing_maintenance(conn, specs)
             self.needy += len(needy)
@@ -172,6 +174,19 @@ class Pass:
             pruning = [spec for spec in specs if spec.keep_history is not None]
             for owner in {spec.ledger_owner for spec in pruning}:
                 self._prune(ledger, owner or connection, [spec for spec in pruning if spec.ledger_owner == owner])
+
+    def _cancel_backfills(self, ledger: Ledger, specs: list[Pipeline]) -> None:
+        conf = getattr(self._context.get("dag_run"), "conf", None)
+        if not conf or CANCELLED not in conf:
+            return
+        from ratchet.operate.runs.cancellation import cancel_replays
+        from ratchet.values.spans import spans
+
+        by_name = {spec.name: spec for spec in specs}
+        for run in (Run(*each) for each in conf[CANCELLED] if each[0] in by_name):
+            with self._for(by_name[run.dag_id]):
+                if txids := cancel_replays(ledger, run):
+                    get_logger().info(f"Cancelled the replay of {spans(txids)} with the Backfill of run {run}.")
 
     def _keep(self, ledger: Ledger, specs: list[Pipeline]) -> None:
         from ratchet.operate.kept.due import find_due

@@ -15,6 +15,8 @@ REPLAY = "replay"
 """The id prefix of a run that is started for the replay queue."""
 PREVIEW = "preview"
 """A key of a run's `conf`. It is not a DAG parameter, because the Backfill form shows those without sending them."""
+CANCELLED = "cancelled_backfill_runs"
+"""A key of a maintenance run's `conf`, which lists runs by DAG id, run id and clear number."""
 SUMMARY = "ratchet_summary"
 """The XCom key of the text for a run's note."""
 _UNFINISHED_STATES = [

@@ -14,7 +14,7 @@ from ratchet.ledger.cutoff import LATE
 from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.requests import among, within
 from ratchet.ledger.rows import Line, Replay, Transaction
-from ratchet.ledger.schema import replays, transactions
+from ratchet.ledger.schema import replays, requests, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run
@@ -44,12 +44,13 @@ def enqueue(
 
     With `releases`, queue a release of the dead letters whose errors contain that text. A transaction has at most one
     entry. A replay replaces a release, whose records it also processes, and a release of all dead letters replaces a
-    filtered one. A replay with `accept_loss` replaces one without. Otherwise the existing entry remains.
+    filtered one. A replay with `accept_loss` replaces one without. Otherwise the existing entry remains,
+    but passes from a Backfill run to the new requester, so that cancelling the Backfill does not cancel it.
 
     The requester's code version is stored. No process can tell which of two versions is newer, so a run uses its own
     code and reports a difference. The caller holds the pipeline's lock and has checked that replays are possible.
     """
-    added: list[int] = []
+    added, existing = list[int](), list[int]()
     code = spec.code_hash
     covers_existing = {None: true(), "": replays.c.releases.is_not(None)}.get(releases, replays.c.releases == releases)
     differs = or_(replays.c.code_hash != code, replays.c.releases.is_distinct_from(releases))
@@ -71,9 +72,16 @@ def enqueue(
             where=or_(replays.c.given_up.is_not(None), covers_existing & differs),
         )
         if conn.execute(upsert.returning(replays.c.txid)).scalar_one_or_none() is None:
+            existing.append(txid)
             continue
         added.append(txid)
         _record(conn, spec.name, txid, who, why, ASKED if releases is None else RELEASE, code=code)
+    if existing:
+        r, c = requests.c, replays.c
+        is_requester = c.who.in_([r.run_id, func.concat(r.run_id, "#", r.clear_number)])
+        of_backfill = exists().where(r.pipeline == spec.name, r.kind == "backfill", is_requester)
+        shared = update(replays).where(c.pipeline == spec.name, among(c.txid, existing), of_backfill)
+        conn.execute(shared.values(who=who, reason=why))
     return sorted(added)
 
 
