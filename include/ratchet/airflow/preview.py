@@ -49,4 +49,5 @@ def _describe(result: Difference | tuple[int, str]) -> str:
     get_logger().info("\n".join(lines_of(result)))
     if result.fails:
         return "a replay would fail (see the task log)"
-    return "; ".join([*map(str, result.sinks), *(f"{sink}: not compared" for sink in result.not_compared)])
+    direct = (f"{sink}: not compared" for sink in result.not_compared)
+    return "; ".join([*map(str, result.sinks), *result.describe_totals(), *direct])

@@ -206,7 +206,7 @@ class Keyed(Sink, frozen=True):
         fingerprint, found, living, changed = conn.execute(asked).one()
         delta.check_count(of, self, found)
         self._check_folded(conn, of, living, changed)
-        return self._noted(of, fingerprint)
+        return self._noted(of, fingerprint) | self._inserted(changed)
 
     def _fold_in_bulk(self, conn: Connection, of: Delta) -> Applied | None:
         """Merge a large delta in one pass, while a second connection computes its fingerprint and counts."""
@@ -246,7 +246,11 @@ class Keyed(Sink, frozen=True):
             # The summary had its own snapshot, so it does not prove that the merge saw every row.
             delta.check_count(of, self, conn.execute(count).scalar_one())
         self._check_folded(conn, of, summary.living, changed)
-        return self._noted(of, summary.fingerprint)
+        return self._noted(of, summary.fingerprint) | self._inserted(changed)
+
+    def _inserted(self, changed: int) -> Applied:
+        """Record the number of rows that were not duplicates, if the sink never updates a row."""
+        return {} if self.updates_keys else {"inserted": changed}
 
     def replace(self, conn: Connection, of: Delta, head: int) -> Touched:
         make_room(conn)

@@ -6,12 +6,14 @@ from ratchet import Accumulate, Append, First, Json, Pipeline, Topic
 from ratchet.errors import RecordsLost
 from ratchet.ledger import requests
 from ratchet.ledger.transactions import read_transaction
-from ratchet.operate.replays import release, replay
+from ratchet.operate.replays import diff, release, replay
+from ratchet.operate.runs.cancellation import cancel_replays
 from ratchet.operate.runs.outcome import describe_commit, finish
 from ratchet.protocol.failures import errors_recorded
 from ratchet.protocol.follow_up_runs import asked_revision
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
+from ratchet.sinks import bulk_merge
 from ratchet.testing import Record
 
 from .test_backfills import AUDIT, Runs, day
@@ -111,3 +113,36 @@ def test_release(box):
     assert describe_commit(box._ledger, box.spec, row) == [
         "Released 2 of 3 dead letters of transaction 1; 1 failed again."
     ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bulk_rows", [1, 100])
+def test_new_rows_omit_duplicates(box, monkeypatch, bulk_rows):
+    monkeypatch.setattr(bulk_merge, "MIN_ROWS", bulk_rows)
+    box.commit([sale(1, on=1), sale(2, on=1)])
+    box._append([sale(number, on=5) for number in (1, 2, 3, 3)])
+    assert "New rows: sales 1, ids 4" in box.complete(box.backfill(5))[1]
+    assert "(may count duplicates), ids 4 → 4," in box.complete(box.backfill(5, clear=1))[1]
+    assert box.verify() == []
+
+
+@pytest.mark.slow
+def test_preview_names_totals(box):
+    box.commit([sale(1, on=1)])
+    box.commit([b"not JSON"])
+    emptied, empty = diff.differences(box._ledger, box.spec, lambda *_: None, 1, 2)
+    assert "transaction 1: fees: not compared, but follows sales, which changes" in diff.lines_of(emptied)
+    assert "transaction 2: visits: not compared, but follows sales, which is unchanged" in diff.lines_of(empty)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("clear", [0, 2])
+def test_cancelling_a_backfill_spares_other_requests(box, clear):
+    for number in range(4):
+        box.commit([sale(number, on=1)])
+    replay.ask(box._ledger, box.spec, 1, 1, *AUDIT)
+    runner = box.backfill(1, clear=clear)
+    replay.ask(box._ledger, box.spec, 3, 3, *AUDIT)
+    assert cancel_replays(box._ledger, runner.run) == [2, 4]
+    succeeded, summary = box.complete(runner)
+    assert not succeeded and "transaction 2 was cancelled" in summary and box.replayed() == [1, 3]

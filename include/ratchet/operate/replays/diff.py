@@ -30,7 +30,7 @@ from ratchet.protocol.failures import first_line
 from ratchet.protocol.votes import work_of
 from ratchet.sinks import comparison
 from ratchet.sinks.comparison import SinkDifference
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline
@@ -56,6 +56,15 @@ class Difference:
     """The destinations and committers whose own code decides what the replay deletes."""
     repairs: tuple[str, ...] = ()
     """The detached direct sinks that the replay is limited to, if a full replay is impossible."""
+    totals: dict[str, str] = field(default_factory=dict[str, str])
+    """The parent of each `of=` total. Only a commit computes totals, so they are not compared."""
+
+    def describe_totals(self) -> list[str]:
+        changed = {each.sink for each in self.sinks if not each.is_same}
+        return [
+            f"{name}: not compared, but follows {parent}, which {'changes' if parent in changed else 'is unchanged'}"
+            for name, parent in self.totals.items()
+        ]
 
 
 def lines_of(difference: Difference) -> list[str]:
@@ -67,6 +76,7 @@ def lines_of(difference: Difference) -> list[str]:
         lines.append(f"transaction {difference.txid}: {each}")
         lines += [f"    {example}" for example in each.examples]
     notes = [replay.describe_repair(difference.repairs)] if difference.repairs else []
+    notes += difference.describe_totals()
     notes += [f"{sink}: not compared, because its rows are not in PostgreSQL" for sink in difference.not_compared]
     notes += [f"replaces up to {counted(rows, 'row')} in {address}" for address, rows in difference.replaced.items()]
     notes += [f"{name}: not inspected; its own code decides what is deleted" for name in difference.not_inspected]
@@ -149,6 +159,7 @@ def _compare_transaction(
             replaced=_replaced(conn, spec, txid, affected, compared),
             not_inspected=tuple(user_code),
             repairs=repairs,
+            totals={each.name: each.parent.name for each in totals_of(spec) if not repairs},
         )
 
 

@@ -16,6 +16,7 @@ from ratchet.ledger.work import counted
 from ratchet.operate.snapshot.versions import time_ranges_of
 from ratchet.protocol.applied import voted
 from ratchet.protocol.resends import describe_unsent
+from ratchet.sinks.first import First
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.values.spans import spans
@@ -37,7 +38,9 @@ def describe_replays(conn: Connection, spec: Pipeline, txids: Sequence[int], sin
     # Totals have no checksums, but each commit records how many groups it has changed.
     written = {name for row in revisions if row.applied for name, result in row.applied.items() if result["rows"]}
     changed += [totals.name for totals in totals_of(spec) if totals.name in written]
-    counts = ", ".join(f"{name} {_count(before[name]):,} → {_count(after[name]):,}" for name in after)
+    counts = ", ".join(
+        f"{name} {_count(before[name]):,} → {_count(after[name]):,}{_caveat(spec, name)}" for name in after
+    )
     return [
         f"Replayed {describe_span(conn, spec, replayed)}.",
         f"Changed sinks: {', '.join(changed)}." if changed else "Every sink received the same rows as before.",
@@ -69,9 +72,27 @@ def describe_span(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> str
     return f"{spans(txids)}, with {spec.time_label} from {period}{unknown}"
 
 
-def describe_rows(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> str:
-    """List the number of rows that the transactions give each sink."""
-    return ", ".join(f"{name} {_count(results):,}" for name, results in _results(conn, spec, txids).items())
+def describe_rows(conn: Connection, spec: Pipeline, txids: Sequence[int], *, as_loaded: bool = False) -> str:
+    """List the number of rows that the transactions give each sink. `as_loaded` omits a First's duplicates."""
+    counts: list[str] = []
+    for name, results in _results(conn, spec, txids).items():
+        caveat = _caveat(spec, name)
+        inserted = _count_inserted(conn, spec.name, name, txids) if caveat and as_loaded else None
+        counts.append(f"{name} {_count(results):,}{caveat}" if inserted is None else f"{name} {inserted:,}")
+    return ", ".join(counts)
+
+
+def _caveat(spec: Pipeline, sink: str) -> str:
+    """Votes count a First's rows before the commit drops duplicates from other batches."""
+    return " (may count duplicates)" if sink != DEAD_LETTERS and isinstance(spec.sink(sink), First) else ""
+
+
+def _count_inserted(conn: Connection, pipeline: str, sink: str, txids: Sequence[int]) -> int | None:
+    """Count the rows that loads have added to a First, or return None if one has not recorded that."""
+    c = transactions.c
+    query = select(c.applied[sink]).where(c.pipeline == pipeline, among(c.txid, txids), c.revision == 0)
+    counts = [applied.get("inserted") for applied in conn.scalars(query) if applied and applied["rows"]]
+    return None if None in counts else sum(counts)
 
 
 def _describe_dead_letters(before: _Results, after: _Results) -> list[str]:

@@ -143,7 +143,7 @@ def _results(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
     if voided:
         lines.append(f"Voided or accepted as lost, and possibly from this period: {spans(voided)}.")
     if loaded and request.kind in ("backfill", "load"):
-        lines.append(f"Loaded {spans(loaded)}. New rows: {describe_rows(conn, spec, loaded)}.")
+        lines.append(f"Loaded {spans(loaded)}. New rows: {describe_rows(conn, spec, loaded, as_loaded=True)}.")
     elif request.period and not (request.txids or request.failure or request.notes or voided):
         lines.append("No transaction has records from this period, so nothing was replayed.")
     return lines
