@@ -39,9 +39,6 @@ def wordier(seconds: int, nanos: int) -> bytes:
     return b"\xc8\x00\x0c\xff" + long(seconds, nanos)[3:]
 
 
-FORMS = st.sampled_from([long, short, wordy, wordier])
-
-
 def field(sent: bytes, name: bytes = b"a") -> bytes:
     return b"\x81" + bytes([0xA0 + len(name)]) + name + sent
 

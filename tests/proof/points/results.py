@@ -28,11 +28,6 @@ class Result:
     state: str
 
     @property
-    def is_good(self) -> bool:
-        """Killed there, and the pipeline is whole."""
-        return self.fired and self.state == "whole"
-
-    @property
     def is_bad(self) -> bool:
         """The pipeline is not whole."""
         return self.state not in ("whole", "not reached")
