@@ -11,6 +11,7 @@ from ratchet import Append, Pipeline, Topic
 from ratchet.errors import RecordsLost
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
+from ratchet.operate.actions import accept_loss
 from ratchet.operate.deletion.drop import drop
 from ratchet.operate.doctor.topics import _begin
 from ratchet.operate.migrate import migrate
@@ -76,13 +77,19 @@ def test_restore_skips_nothing(driven, backup, make_topic, case):
     assert plan(backup, spec) == [(topic, 0, 2), (topic, 0, 3), (topic, 0, 4), (topic, 1, 0)]
 
 
-def test_deleted_records_are_reported(driven, backup, make_topic):
-    spec = single(topic := make_topic(), "latest")
+@pytest.mark.parametrize("joins", [False, True])
+def test_deleted_records_need_acceptance(driven, backup, make_topic, joins):
+    other, topic = make_topic(), make_topic()
+    spec = joining([other, topic]) if joins else single(topic, "latest")
+    for each in (driven, backup) if joins else ():
+        start(each, joining([other]))
     start(driven, spec)
     send(driven.properties, topic, 3)
     driven.client.admin.delete_records({TopicPartition(topic, 0): 2})
-    with pytest.raises(RecordsLost):
+    with pytest.raises(RecordsLost, match="ratchet accept-loss"):
         plan(backup, spec)
+    accept_loss(backup.ledger, spec, partial(backup.client.offsets, spec.source), "a test", "me")
+    assert plan(backup, spec) == [(topic, 0, 2)]
 
 
 def test_recreated_pipeline_starts_at_the_end(driven, make_topic):

@@ -78,7 +78,7 @@ class OffsetsResponse:
 
 def allocate_next(
     conn: Connection, spec: Pipeline, line: Line, run: Run, kafka: OffsetsResponse | None, wants: RunLimits
-) -> Begun | Skipped | Halted | TombstonesLost | OffsetsRequest:
+) -> Begun | Skipped | Halted | RecordsLost | OffsetsRequest:
     """Allocate the next transaction, unless the pipeline is halted, paused or at max_in_flight."""
     halt = halts.halt(conn, spec.name)
     if halt:
@@ -107,7 +107,7 @@ def load_for(
     kafka: OffsetsResponse | None,
     wants: RunLimits,
     request: Request,
-) -> Begun | Skipped | Halted | TombstonesLost | OffsetsRequest | None:
+) -> Begun | Skipped | Halted | RecordsLost | OffsetsRequest | None:
     """Allocate a transaction for a request's unplanned records, or return None if it has none."""
     if note_planned(conn, line, request).unplanned is None:
         return None
@@ -151,7 +151,7 @@ def ask(conn: Connection, line: Line) -> OffsetsRequest:
 
 def _allocate(
     conn: Connection, spec: Pipeline, run: Run, line: Line, kafka: OffsetsResponse, wants: RunLimits
-) -> Begun | Skipped | TombstonesLost | OffsetsRequest:
+) -> Begun | Skipped | RecordsLost | OffsetsRequest:
     """Store the next txid and its plan in one database transaction. The caller holds the pipeline's lock."""
     offsets = kafka.offsets
     current = generations.known(conn, line)
@@ -171,10 +171,14 @@ def _allocate(
         return ask(conn, generations.begin_next(conn, line))
     try:
         check_readable(spec.name, course, offsets)
-    except (RecordsLost, TopicChanged):
+    except (RecordsLost, TopicChanged) as error:
         if current != kafka.known:
             # Another run has planned from newer offsets, so the apparent loss may not be real.
             return ask(conn, line)
+        new_starts = topics.joined(conn, line, line.last_txid + 1)
+        if isinstance(error, RecordsLost) and any(each.saved_in for each in new_starts):
+            # Not raised here: `accept-loss` sees only the topics that are stored.
+            return error
         raise
     observations: list[Observation] = []
     if spec.source.compacted:
