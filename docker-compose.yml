@@ -2,7 +2,7 @@
 name: ratchet
 
 x-ratchet: &ratchet
-  image: ratchet:0.2.0
+  image: ratchet:0.3.0
   init: true
   restart: unless-stopped
   working_dir: /opt/ratchet
