@@ -26,6 +26,7 @@ with warnings.catch_warnings():
     import_module("kafka")
 
 from ratchet.dev.stack import CHECKOUT, Stack
+from ratchet.dev.stack.machine import BRIEF
 from ratchet.dev.stack.server import Server
 from ratchet.spec.pipeline import Pipeline
 
@@ -36,6 +37,16 @@ pytest_plugins = ["tests.selection"]
 
 MEMORY, ROOM = Path("/dev/shm"), 4 * 2**30
 """Where files are held in memory, and how many bytes must be free for a server to have its data there."""
+QUICK_JAVA = (
+    *BRIEF,
+    "-XX:+IgnoreUnrecognizedVMOptions",
+    "-XX:+UnlockDiagnosticVMOptions",
+    "-XX:-BytecodeVerificationRemote",
+    "-XX:CompileThresholdScaling=4",
+    "-XX:MetaspaceSize=256m",
+    "-XX:+UseTransparentHugePages",
+)
+"""JVM options for the tests' Kafka and Spark Connect servers, which spend most of their time loading classes."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -48,8 +59,6 @@ def pytest_configure(config: pytest.Config) -> None:
     home = tempfile.TemporaryDirectory(prefix="ratchet-airflow-")
     config.add_cleanup(home.cleanup)
     os.environ["AIRFLOW_HOME"] = home.name
-    # With the default threshold, garbage collection takes a fifth of the time.
-    gc.set_threshold(10_000)
     settings.register_profile(
         "tests",
         derandomize=config.getoption("hypothesis_seed") is None,
@@ -61,15 +70,28 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.load_profile("tests")
 
 
+def pytest_collection() -> None:
+    # Nearly everything that is imported and collected lives until the end.
+    gc.disable()
+
+
 def pytest_collection_finish() -> None:
-    """Look for none in what has been imported."""
     gc.collect()
     gc.freeze()
+    # With the default threshold, garbage collection takes a fifth of the time.
+    gc.set_threshold(10_000)
+    gc.enable()
 
 
 @pytest.fixture(autouse=True)
 def shared_statements() -> Iterator[None]:
     with patch("ratchet.ledger.connection.StatementCache", lambda: STATEMENTS):
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def quick_java() -> Iterator[None]:
+    with patch("ratchet.dev.stack.kafka.BRIEF", QUICK_JAVA), patch("ratchet.dev.stack.connect.BRIEF", QUICK_JAVA):
         yield
 
 
@@ -132,7 +154,18 @@ def spark_connect(scratch: Path) -> Iterator[Stack]:
 @pytest.fixture(scope="session")
 def databases(postgres: Stack) -> Iterator[Databases]:
     with closing(Databases(postgres)) as made:
+        # Before any test can patch the code that builds it.
+        made.empty_ledger()
         yield made
+
+
+@pytest.fixture(autouse=True)
+def sandboxes_from_template(request: pytest.FixtureRequest) -> Iterator[None]:
+    if "postgres" not in request.fixturenames:
+        yield
+        return
+    with request.getfixturevalue("databases").serving_sandboxes():
+        yield
 
 
 @pytest.fixture
@@ -142,9 +175,15 @@ def migrated() -> tuple[Sequence[Pipeline], str]:
 
 
 @pytest.fixture
-def ledger_url(databases: Databases, migrated: tuple[Sequence[Pipeline], str]) -> Iterator[str]:
-    """A fresh database, empty but for what `migrated` says."""
-    with databases.made(*migrated) as url:
+def with_ledger() -> bool:
+    """Whether `ledger_url` starts with the ledger's schema. Override it for tests that migrate their own specs."""
+    return False
+
+
+@pytest.fixture
+def ledger_url(databases: Databases, migrated: tuple[Sequence[Pipeline], str], with_ledger: bool) -> Iterator[str]:
+    """A fresh database, empty but for what `migrated` and `with_ledger` say."""
+    with databases.made(*migrated, with_ledger=with_ledger) as url:
         yield url
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from copy import deepcopy
 from typing import Any, TypeVar
+from unittest.mock import patch
 from uuid import uuid4
 
 import psycopg
@@ -33,16 +34,49 @@ class Databases:
 
     @contextmanager
     def made(
-        self, specs: Sequence[Pipeline] = (), before: str = "", fill: Callable[[str], object] | None = None
+        self,
+        specs: Sequence[Pipeline] = (),
+        before: str = "",
+        fill: Callable[[str], object] | None = None,
+        *,
+        with_ledger: bool = False,
     ) -> Iterator[str]:
         """The URL of a database in which `before` was done, the tables of `specs` were made, and then `fill` was called
         with its URL.
 
         An empty one without any. Specs with destinations have no copies: the ledger knows these by random numbers.
+        `with_ledger` gives it the ledger's schema even without specs, which saves most of the time of a migration.
         """
-        name = self._new("test", self._template(specs, before, fill) if specs or before else None)
-        yield self._postgres.database_url(name)
-        self._do("drop database {} with (force)", name)
+        name = self._new("test", self._template(specs, before, fill) if specs or before or with_ledger else None)
+        try:
+            yield self._postgres.database_url(name)
+        finally:
+            self._do("drop database {} with (force)", name)
+
+    def empty_ledger(self) -> str:
+        """Return the name of the template that has the ledger's schema and no pipeline."""
+        return self._template((), "", None)
+
+    @contextmanager
+    def serving_sandboxes(self) -> Iterator[None]:
+        """Start each Sandbox on this server from a copy of the empty ledger.
+
+        One with `setup` SQL is left alone, because that SQL can affect how the ledger is created. So is one whose test
+        supplies the database.
+        """
+        # Earlier releases import this module too, and some have no Sandbox.
+        from ratchet.testing import sandbox
+
+        enter, create = sandbox.Sandbox.__enter__, sandbox._database
+
+        def enter_copy(box: sandbox.Sandbox) -> sandbox.Sandbox:
+            if box._server != self._postgres.ledger_url or box._setup or sandbox._database is not create:
+                return enter(box)
+            with patch.object(sandbox, "_database", lambda _: self.made(with_ledger=True)):
+                return enter(box)
+
+        with patch.object(sandbox.Sandbox, "__enter__", enter_copy):
+            yield
 
     @contextmanager
     def copied(self, key: str, fill: Callable[[str], T]) -> Iterator[tuple[str, T]]:
@@ -71,7 +105,7 @@ class Databases:
         assert not any(sink.destinations for spec in specs for sink in spec.sinks)
         key = f"{before} {specs!r} {fill.__module__}.{fill.__qualname__}" if fill else f"{before} {specs!r}"
         if key not in self._templates:
-            name = self._new("template", None)
+            name = self._new("template", self.empty_ledger() if specs and not before else None)
             url = self._postgres.database_url(name)
             if before:
                 with psycopg.connect(url) as conn:

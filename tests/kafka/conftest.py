@@ -18,6 +18,11 @@ from .sent import Sent, sending, spec_of
 
 
 @pytest.fixture
+def with_ledger(request: pytest.FixtureRequest) -> bool:
+    return not {"deploy", "ledger", "line", "rig", "sent"}.isdisjoint(request.fixturenames)
+
+
+@pytest.fixture
 def client(kafka_properties):
     with Kafka(kafka_properties) as client:
         yield client

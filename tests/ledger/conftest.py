@@ -70,6 +70,11 @@ def migrated(request):
 
 
 @pytest.fixture
+def with_ledger(request: pytest.FixtureRequest) -> bool:
+    return not {"bare", "change", "rich"}.isdisjoint(request.fixturenames)
+
+
+@pytest.fixture
 def ledger(ledger_url):
     """A ledger with the tables of a line."""
     with Ledger(ledger_url) as opened:

@@ -18,6 +18,11 @@ def session(spark_connect):
 
 
 @pytest.fixture
+def with_ledger(request: pytest.FixtureRequest) -> bool:
+    return "rig" in request.fixturenames
+
+
+@pytest.fixture
 def rig(session, ledger_url, kafka_properties):
     with Kafka(kafka_properties) as client, Ledger(ledger_url) as ledger:
         yield Rig(session, ledger, kafka_properties, client)

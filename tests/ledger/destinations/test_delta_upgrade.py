@@ -46,6 +46,12 @@ def release(tmp_path_factory) -> Path:
 
 
 @pytest.fixture
+def with_ledger() -> bool:
+    """The earlier release creates the ledger."""
+    return False
+
+
+@pytest.fixture
 def upgraded(release, bare, log, home):
     """Run statements with the earlier release, and return the migrated pipeline."""
 

@@ -1,0 +1,6 @@
+import pytest
+
+
+@pytest.fixture
+def with_ledger() -> bool:
+    return True
