@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import ClassVar
 
 import pyarrow as pa
@@ -37,6 +38,12 @@ class Case:
     """Those of every record; a format that looks at them has none where it reads keys."""
 
 
+@cache
+def imports_without_pyarrow(module: str) -> bool:
+    script = f"import sys, {module}; sys.exit('pyarrow' in sys.modules)"
+    return subprocess.run([sys.executable, "-c", script]).returncode == 0
+
+
 class Conformance:
     """The suite; a subclass has a `case`."""
 
@@ -60,8 +67,7 @@ class Conformance:
         assert pickle.loads(pickle.dumps(self.case.format)) == self.case.format
 
     def test_a_spec_that_names_it_is_read_without_pyarrow(self):
-        script = f"import sys, {type(self.case.format).__module__}; sys.exit('pyarrow' in sys.modules)"
-        subprocess.run([sys.executable, "-c", script], check=True)
+        assert imports_without_pyarrow(type(self.case.format).__module__)
 
     def test_the_envelope_opens_a_topic_of_it(self):
         values = list(self.case.values)

@@ -102,7 +102,7 @@ print(json.dumps([loaded, library_hash.cache_info().currsize, len(DagContext.aut
 
 def said(home: Path, what: str) -> list:
     """What tasks say that are forked from a process which has loaded a copy of this project."""
-    shutil.copytree(CHECKOUT / "include" / "ratchet", home / "ratchet", ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(CHECKOUT / "include" / "ratchet", home / "ratchet", ignore=shutil.ignore_patterns("web"))
     command = [sys.executable, "-c", FORKS + what, str(CHECKOUT / "plugins" / "preload.py"), str(home)]
     env = {**os.environ, "PYTHONPATH": str(home), "AIRFLOW_HOME": str(home / "airflow")}
     done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=120)

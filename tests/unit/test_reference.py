@@ -10,6 +10,7 @@ from ratchet.reference.commands import every_command
 from ratchet.reference.fields import PIPELINE_TASKS, SECTIONS, meanings, shown
 from ratchet.reference.pages import DOCS, PAGES
 
+COMMANDS = every_command()
 KINDS = [kind for kinds in SECTIONS.values() for kind in kinds]
 
 
@@ -29,10 +30,11 @@ def test_every_pipeline_field_has_one_task():
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
 def test_every_field_of_a_spec_says_what_it_means(kind):
-    assert [name for name in shown(kind) if not meanings(kind).get(name)] == []
+    descriptions = meanings(kind)
+    assert [name for name in shown(kind) if not descriptions.get(name)] == []
 
 
-@pytest.mark.parametrize("name", every_command())
+@pytest.mark.parametrize("name", COMMANDS)
 def test_every_command_and_option_says_what_it_means(name):
-    command = every_command()[name]
+    command = COMMANDS[name]
     assert command.help and [param.name for param in command.params if not param.help] == []

@@ -18,10 +18,22 @@ PAGES = [path.relative_to(ROOT / "docs") for path in sorted((ROOT / "docs").rglo
 
 @pytest.fixture
 def site(tmp_path: Path) -> Path:
+    return copy_sources(tmp_path)
+
+
+@pytest.fixture(scope="module")
+def pages(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    site = copy_sources(tmp_path_factory.mktemp("site"))
+    done = build(site)
+    assert done.returncode == 0, done.stderr
+    return site / "pages"
+
+
+def copy_sources(site: Path) -> Path:
     """A copy of what the site is made from."""
-    shutil.copytree(ROOT / "docs", tmp_path / "docs")
-    shutil.copy(ROOT / "mkdocs.yml", tmp_path)
-    return tmp_path
+    shutil.copytree(ROOT / "docs", site / "docs")
+    shutil.copy(ROOT / "mkdocs.yml", site)
+    return site
 
 
 def build(site: Path) -> subprocess.CompletedProcess[str]:
@@ -30,16 +42,13 @@ def build(site: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(said, cwd=site, env=env, capture_output=True, text=True)
 
 
-def test_every_page_is_in_the_site(site: Path):
-    done = build(site)
-    assert done.returncode == 0, done.stderr
-    assert [page for page in PAGES if not (site / "pages" / page.with_suffix(".html")).exists()] == []
+def test_every_page_is_in_the_site(pages: Path):
+    assert [page for page in PAGES if not (pages / page.with_suffix(".html")).exists()] == []
 
 
-def test_every_code_block_is_one_and_every_heading_has_its_place(site: Path):
-    assert build(site).returncode == 0
+def test_every_code_block_is_one_and_every_heading_has_its_place(pages: Path):
     for page in PAGES:
-        made = (site / "pages" / page.with_suffix(".html")).read_text()
+        made = (pages / page.with_suffix(".html")).read_text()
         assert "```" not in made, page
         text = FENCE.sub("", (ROOT / "docs" / page).read_text())
         assert len(re.findall(r"<h[2-6] ", made)) >= len(re.findall(r"^##+ ", text, re.MULTILINE)), page

@@ -59,7 +59,7 @@ class Between:
         """(method, path, the status that the store gave) of each request that it has got."""
         self._server = _Quiet(("127.0.0.1", 0), type("Handler", (_Handler,), {"between": self}))
         self.url = f"http://127.0.0.1:{self._server.server_address[1]}"
-        self._thread = threading.Thread(target=self._server.serve_forever, daemon=True)
+        self._thread = threading.Thread(target=self._server.serve_forever, args=(0.02,), daemon=True)
 
     def __enter__(self) -> Between:
         self._thread.start()
