@@ -16,7 +16,7 @@ PARALLEL = -p tests.sidebyside -n $(PROCESSES) --dist loadscope --no-loadscope-r
 # Show progress even when the output is piped.
 export PYTHONUNBUFFERED = 1
 
-.PHONY: help install demo down clean test test-ledger-slow test-all test-locked release-check test-oldest test-constraints test-newest test-platforms test-unit model simulate operations faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
+.PHONY: help install demo down clean test test-deferred test-ledger-slow test-all test-locked release-check test-oldest test-constraints test-newest test-platforms test-unit model simulate operations faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
 
 help:  ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -33,7 +33,10 @@ clean: down  ## delete the demo's data
 	@rm -rf .state/demo && echo "deleted .state/demo"
 
 test: install .jars/store/.installed  ## run the default selection of tests, on embedded servers
-	@$(PY) -m pytest tests $(PARALLEL) --quick
+	@$(PY) -m pytest tests $(PARALLEL) --quick --deferred=skip
+
+test-deferred: install .jars/store/.installed  ## run the expensive tests in tests/deferred.toml, which `make test` leaves out
+	@$(PY) -m pytest tests $(PARALLEL) --quick --deferred=only
 
 test-ledger-slow: install .jars/store/.installed  ## run the slow ledger tests and a short simulation, which `make test` leaves out
 	@$(PY) -m pytest tests/proof/simulate/test_schedules.py tests/ledger $(PARALLEL) --slow

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from .selection import COLLECTED, match, quick_tests, slow_entries
+from .selection import COLLECTED, entries_of, match, quick_tests
 from .sidebyside import ACCEPTANCE, FAULTS, SECONDS, SHARES, cost, group_of, module_of, parse_part, split
 
 TESTS = Path(__file__).parent
@@ -50,11 +50,27 @@ def invariants(items: list[pytest.Item]) -> set[str]:
 
 
 def test_quick_selection_covers_every_invariant(suite):
-    assert invariants(quick_tests(suite)) == invariants(suite) != set()
+    assert invariants(quick_tests(suite, "skip")) == invariants(suite) != set()
 
 
 def test_quick_selection_runs_dags_in_airflow(suite):
-    assert any(group_of(item.nodeid) == ACCEPTANCE and "whole" in item.fixturenames for item in quick_tests(suite))
+    modules = {module_of(item.nodeid) for item in quick_tests(suite, "skip") if "whole" in item.fixturenames}
+    assert {f"{ACCEPTANCE}/test_runs.py", f"{ACCEPTANCE}/test_backfills.py"} <= modules
+
+
+def test_no_conformance_suite_is_deferred(suite):
+    """These classes cover every format, sink and destination."""
+    classes = {base for item in quick_tests(suite, "only") if item.cls for base in item.cls.__mro__}
+    assert [each for each in classes if "conformance" in each.__module__] == []
+
+
+def test_every_quick_test_runs_in_one_step(suite):
+    assert Counter(quick_tests(suite, "skip") + quick_tests(suite, "only")) == Counter(quick_tests(suite))
+
+
+def test_every_deferred_entry_names_a_quick_test(suite):
+    nodeids = [item.nodeid for item in quick_tests(suite)]
+    assert [entry for entry, tests in match(entries_of("deferred.toml"), nodeids).items() if not tests] == []
 
 
 @pytest.mark.parametrize(
@@ -70,7 +86,7 @@ def test_options_select_by_marker(tmp_path, monkeypatch, option, expected):
 
 
 def test_every_slow_entry_names_a_test(nodeids):
-    assert [entry for entry, tests in match(slow_entries(), nodeids).items() if not tests] == []
+    assert [entry for entry, tests in match(entries_of("slow.toml"), nodeids).items() if not tests] == []
 
 
 def test_every_cost_names_a_path():

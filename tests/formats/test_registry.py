@@ -93,7 +93,7 @@ class _Handler(BaseHTTPRequestHandler):
 @contextmanager
 def answering(*answers: tuple[int, object] | None) -> Iterator[Answers]:
     with Answers(*answers) as server:
-        thread = threading.Thread(target=server.serve_forever, daemon=True)
+        thread = threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True)
         thread.start()
         try:
             yield server

@@ -57,19 +57,14 @@ def rows(text: str) -> list[list[str]]:
 
 
 @cache
-def every_test() -> list[ast.FunctionDef | ast.AsyncFunctionDef]:
-    """Every test function there is."""
-    return [
-        node
+def defined_tests() -> set[str]:
+    """The name of every test function there is."""
+    return {
+        node.name
         for path in (ROOT / "tests").rglob("test_*.py")
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name.startswith("test_")
-    ]
-
-
-def defined_tests() -> set[str]:
-    """The name of every test function there is."""
-    return {test.name for test in every_test()}
+    }
 
 
 @pytest.mark.parametrize("path", DOCS, ids=lambda p: str(p.relative_to(ROOT)))
