@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,6 +26,7 @@ from ratchet.operate import attention
 from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at, resume
 from ratchet.operate.replays.replay import ask
+from ratchet.operate.runs.runner import Runner
 from ratchet.protocol import due
 from ratchet.protocol.begin import begin
 from ratchet.source.kafka import Kafka
@@ -43,7 +45,7 @@ class Airflow:
     running: set[str] = field(default_factory=set)
     asked: int = 0
 
-    def get_dr_count(self, dag_id: str, states: list[str]) -> int:
+    def get_dr_count(self, dag_id: str, states: list[str], run_ids: list[str] | None = None) -> int:
         self.asked += 1
         return dag_id in self.running
 
@@ -300,3 +302,20 @@ def test_the_task_fails_in_the_end_and_names_each(rig, monkeypatch):
         {"ti": rig.airflow, "dag_run": SimpleNamespace(dag_id="m", run_id="now", clear_number=0)}
     )
     assert [name for name, _ in rig.started] == ["b", "d"]
+
+
+@pytest.mark.slow
+def test_backlog_is_left_to_the_run_that_loads_it(rig, monkeypatch):
+    spec = rig.pipeline("backlog", keep_records="forever", max_in_flight=4)
+    migrate(rig.ledger.url, [spec])
+    for days in (4, 3, 2):
+        send(rig.properties, spec.source.name, 2, at_ms=int(time.time() - days * 86_400) * 1000)
+    offsets, run = partial(rig.client.offsets, spec.source), Run(spec.name, "first")
+    runner = Runner(rig.ledger, spec, run, offsets, lambda *_: True, offsets_at=rig.client.offsets_at)
+    assert runner.begin().kind == "load"
+    rig.airflow.running = {spec.name}
+    monkeypatch.setattr(rig.airflow, "get_dagrun_state", lambda **_: "running")
+    assert rig.maintain(spec)[0] == {} and rig.started == []
+
+    rig.asked(spec)
+    assert rig.maintain(spec)[0] == {} and len(rig.started) == 1

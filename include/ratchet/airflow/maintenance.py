@@ -341,7 +341,7 @@ class Pass:
             if not busy or count(run_ids=busy) < running:
                 return
         try:
-            waiting = waiting_records(ledger, spec, partial(brokers.offsets, spec.source))
+            waiting = waiting_records(ledger, spec, partial(brokers.offsets, spec.source), self._is_active)
         except UnknownTopic as error:
             # Of a line that has not begun the topic may come with its first records.
             if not is_new:

@@ -79,14 +79,12 @@ def wants_another_run(
     reason = abandoned_work(ledger, spec, is_active)
     if reason is None and kafka_offsets is not None:
         try:
-            reason = waiting_records(ledger, spec, kafka_offsets)
+            reason = waiting_records(ledger, spec, kafka_offsets, is_active)
         except offline.KAFKA_ERRORS:
             with ledger.begin() as conn:
                 entry = replays.next_due(conn, spec.name)
                 if entry is None or not offline.is_kept(conn, spec.name, entry.txid):
                     raise
-    if isinstance(reason, WaitingRecords) and is_cut(spec) and reason.records <= reserved(ledger, spec.name, is_active):
-        reason = None
     return reason or asked_revision(ledger, spec)
 
 
@@ -102,11 +100,19 @@ def abandoned_work(ledger: Ledger, spec: Pipeline, is_active: IsActive) -> Aband
     )
 
 
-def waiting_records(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets) -> WaitingRecords | None:
-    """Count the due records that a follow-up run could load now. With plan="interval", it can load none."""
+def waiting_records(
+    ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets, is_active: IsActive | None = None
+) -> WaitingRecords | None:
+    """Count the due records that a follow-up run could load now. With plan="interval", it can load none.
+
+    With `is_active`, return None if an active run is going to load them all as part of its backlog.
+    """
     if spec.plan == "interval" or due.is_all_planned(ledger, spec):
         return None
-    return arrived_records(ledger, spec.name, spec.max_in_flight, kafka_offsets, partial(due.limit, spec))
+    waiting = arrived_records(ledger, spec.name, spec.max_in_flight, kafka_offsets, partial(due.limit, spec))
+    if waiting and is_active and is_cut(spec) and waiting.records <= reserved(ledger, spec.name, is_active):
+        return None
+    return waiting
 
 
 def arrived_records(
