@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import shutil
@@ -13,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ratchet.dev.stack import CHECKOUT, Stack
+from ratchet.dev.stack.addresses import published
 
 BLOCK = re.compile(r"^## (.*?)$|^```(\w+)(?: (\S+))?\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 ELSEWHERE = "elsewhere"
@@ -39,19 +39,15 @@ class Followed:
 def followed(home: Path, servers: Path) -> Iterator[Followed]:
     """A checkout of its own after `ratchet stack up` and `ratchet stack env`."""
     for package in ("include/pipelines", "jobs"):
-        shutil.copytree(CHECKOUT / package, home / package, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(
+            CHECKOUT / package, home / package, ignore=shutil.ignore_patterns("__pycache__", "*_correction.py")
+        )
     for name in (".venv", ".jars"):
         (home / name).symlink_to(CHECKOUT / name)
     path = os.pathsep.join([str(home / "include"), str(home)])
     with Stack(servers, env={"PYTHONPATH": path}) as stack:
-        env = {
-            **os.environ,
-            "PYTHONPATH": path,
-            "RATCHET_LEDGER_URL": stack.ledger_url,
-            "RATCHET_KAFKA": json.dumps(stack.kafka),
-            "RATCHET_SPARK": stack.spark,
-            "RATCHET_AIRFLOW_URL": stack.airflow_url,
-        }
+        addresses = published(stack.home)
+        env = {**os.environ, "PYTHONPATH": path, **addresses.variables, **addresses.airflow_variables}
         # PySpark sets this when any earlier test of this process has used Spark Connect.
         env.pop("SPARK_CONNECT_MODE_ENABLED", None)
         yield Followed(home, env)

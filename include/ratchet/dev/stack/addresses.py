@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 import psutil
@@ -24,6 +24,8 @@ class Addresses:
     kafka: Mapping[str, str] | None
     spark: str | None
     airflow: str | None
+    airflow_variables: Mapping[str, str] = field(default_factory=dict[str, str])
+    """The environment variables that point the `airflow` command at these servers."""
 
     @property
     def variables(self) -> dict[str, str]:

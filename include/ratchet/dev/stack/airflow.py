@@ -38,6 +38,15 @@ BUSY_MACHINE = {
     "AIRFLOW__TRIGGERER__RUNNER_HEALTH_CHECK_THRESHOLD": "300",
 }
 """Settings of the demo and `stack up`. They tolerate slow tasks, at the cost of noticing a lost one later."""
+_COMMAND_VARIABLES = (
+    "AIRFLOW_HOME",
+    "AIRFLOW__DATABASE__SQL_ALCHEMY_CONN",
+    "AIRFLOW__DATABASE__SQL_ALCHEMY_CONN_ASYNC",
+    "AIRFLOW__CORE__DAGS_FOLDER",
+    "AIRFLOW__CORE__PLUGINS_FOLDER",
+    "AIRFLOW__CORE__LOAD_EXAMPLES",
+    "AIRFLOW__CORE__FERNET_KEY",
+)
 
 
 class Airflow:
@@ -65,6 +74,11 @@ class Airflow:
     def url(self) -> str:
         """Where its UI is."""
         return f"http://{HOST}:{self.port}"
+
+    @property
+    def command_variables(self) -> dict[str, str]:
+        """The environment variables with which the `airflow` command manages this Airflow, after `initialize`."""
+        return {name: self._env[name] for name in _COMMAND_VARIABLES}
 
     def initialize(self, postgres: Postgres) -> None:
         """Settings, secrets, the metadata database brought up to this version of Airflow, once, and the pool in it."""

@@ -47,7 +47,9 @@ def stack_down() -> None:
     typer.echo(down(DEMO))
 
 
-@stack_app.command("env", help="Print the servers' addresses as shell exports. The output includes a password.")
+@stack_app.command(
+    "env", help="Print shell exports that point `airflow` and other tools at the servers. They include passwords."
+)
 def stack_env() -> None:
     """Print the addresses of the servers as a shell sets them, for other tools; one of them has a password."""
     from ratchet.dev.stack.addresses import DEMO, published
@@ -56,7 +58,7 @@ def stack_env() -> None:
     found = published(DEMO)
     if found is None:
         raise StackError("the embedded servers are not running. Start them with `ratchet stack up`.")
-    for name, value in found.variables.items():
+    for name, value in {**found.variables, **found.airflow_variables}.items():
         typer.echo(f"export {name}={shlex.quote(value)}")
 
 

@@ -256,6 +256,7 @@ class Stack:
             self.kafka if "kafka" in self.servers else None,
             self.spark if "connect" in self.servers else None,
             self.airflow_url if "airflow" in self.servers else None,
+            self._airflow.command_variables if "airflow" in self.servers else {},
         )
 
     def _connections(self) -> dict[str, str]:
