@@ -39,6 +39,7 @@ validation:
 nav:
   - index.md
   - Getting started:
+      - demo.md
       - tutorial.md
       - adopt.md
       - concepts.md

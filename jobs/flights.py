@@ -1,7 +1,16 @@
 """What becomes of a flight."""
 
-from pyspark.sql import DataFrame
+from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
+
+try:
+    # The demo adds this module after the first load, and then backfills March.
+    from jobs.flights_correction import delay  # pyright: ignore[reportMissingImports]: generated
+except ModuleNotFoundError:
+
+    def delay(minutes: Column) -> Column:
+        """Wrong on purpose: the negative minutes of early departures cancel real delays in the totals."""
+        return minutes
 
 
 def transform(flights: DataFrame) -> dict[str, DataFrame]:
@@ -9,7 +18,7 @@ def transform(flights: DataFrame) -> dict[str, DataFrame]:
     seen = flights.withColumns(
         {
             "scheduled": F.col("time_hour") + F.make_dt_interval(mins=F.col("minute")),
-            "delay": F.col("dep_delay"),
+            "delay": delay(F.col("dep_delay")),
             "error": _fault(),
         }
     )

@@ -1,8 +1,6 @@
 """The flights out of New York: every flight, the delays per carrier and month, each aircraft's last flight."""
 
-from datetime import timedelta
-
-from ratchet import Accumulate, Append, Arrivals, Json, Pipeline, Topic, Upsert
+from ratchet import Accumulate, Append, Json, Pipeline, Topic, Upsert
 
 PIPELINE = Pipeline(
     name="flights",
@@ -38,7 +36,8 @@ PIPELINE = Pipeline(
         ),
     ],
     on_bad_row="dead_letter",
-    runs=Arrivals(min_interval=timedelta(seconds=5)),  # Short for the demo; use a minute in production.
+    schedule="@monthly",
+    airflow={"is_paused_upon_creation": True},  # The demo unpauses it when the flights are in Kafka.
     keep_records="forever",
     event_time="time_hour",
     timezone="America/New_York",

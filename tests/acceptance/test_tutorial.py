@@ -5,17 +5,27 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import psycopg
 import pytest
 
-from .followed import followed, table
+from ratchet.dev.stack import CHECKOUT
+from tests.adoption.installation import code_blocks, run
+from tests.until import until
+
+from .followed import followed, script, table
 
 pytestmark = pytest.mark.timeout(600)
 
 
-@pytest.mark.all
-def test_the_tutorial_works_as_it_is_written(scratch: Path):
+@pytest.fixture(scope="module")
+def place(scratch: Path):
     with followed(scratch / "tutorial", scratch / "tutorial-stack") as place:
-        said = place.run("tutorial.md", 560)
+        yield place
+
+
+@pytest.mark.all
+def test_the_tutorial_works_as_it_is_written(place):
+    said = place.run("tutorial.md", 560)
 
     assert "created ratchet_delta.public.payments" in said["4"]
     assert re.search(r"^1 passed", said["5"], re.MULTILINE)
@@ -42,3 +52,24 @@ def test_the_tutorial_works_as_it_is_written(scratch: Path):
     assert "spent: 0 added, 0 removed, 1 changed" in said["10"] and "32.90" in said["10"]
     assert "Rows before and after: payments" in said["10"]
     assert "FAULT" not in said["11"] and "ok    recomputed transactions: 2 checked" in said["11"]
+
+
+@pytest.mark.all
+def test_readme_backfill_on_embedded_servers(place):
+    def shell(commands):
+        path = f"{CHECKOUT / '.venv/bin'}:{place.env['PATH']}"
+        run("bash", "-ec", commands, cwd=place.home, env=place.env | {"PATH": path}, timeout=300)
+
+    def totals():
+        with psycopg.connect(place.env["RATCHET_LEDGER_URL"]) as conn:
+            return dict(conn.execute("select shop, fee_sum from shop_fees").fetchall())
+
+    spec, backfill = code_blocks("../README.md", "## Load, then correct")
+    file = place.home / "include/pipelines/fees.py"
+    file.write_text(spec)
+    shell(script(CHECKOUT / "docs/demo.md"))
+    assert totals() == {"north": 60, "south": 100}
+
+    file.write_text(spec.replace("cents * 2", "cents * 3"))
+    shell(backfill)
+    until("the fees are corrected", lambda: totals() == {"north": 80, "south": 150})

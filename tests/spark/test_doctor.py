@@ -57,12 +57,12 @@ def of_airflow(stack: Stack, name: str, **more: Any) -> dict[tuple[str, str | No
 @pytest.mark.all
 def test_dags_that_are_paused_or_not_there(airflow):
     with httpx.Client(base_url=f"{airflow.airflow_url}/api/v2", timeout=60) as http:
-        until("Airflow has the DAGs", lambda: http.get("/dags/flights").is_success, 90)
-        found = of_airflow(airflow, "flights")
+        until("Airflow has the DAGs", lambda: http.get("/dags/aircraft").is_success, 90)
+        found = of_airflow(airflow, "aircraft")
         assert {each.severity for each in found.values()} == {Severity.OK}, found
-        for name, about in (("flights", "flights"), ("maintenance", None)):
+        for name, about in (("aircraft", "aircraft"), ("maintenance", None)):
             http.patch(f"/dags/{name}", json={"is_paused": True}).raise_for_status()
-            paused = of_airflow(airflow, "flights")["dag", about]
+            paused = of_airflow(airflow, "aircraft")["dag", about]
             assert paused.severity is Severity.WARNING and "is paused" in paused.what
             http.patch(f"/dags/{name}", json={"is_paused": False}).raise_for_status()
         missing = of_airflow(airflow, "no_such")["dag", "no_such"]
@@ -71,13 +71,13 @@ def test_dags_that_are_paused_or_not_there(airflow):
 
 @pytest.mark.all
 def test_a_pool_that_counts_deferred_tasks_or_is_not_there(airflow):
-    assert "does not count deferred" in of_airflow(airflow, "flights")["pool", "flights"].what
+    assert "does not count deferred" in of_airflow(airflow, "aircraft")["pool", "aircraft"].what
     with httpx.Client(base_url=f"{airflow.airflow_url}/api/v2", timeout=60) as http:
         pool = {"name": "narrow", "slots": 2, "include_deferred": True}
         http.post("/pools", json=pool).raise_for_status()
-    narrow = of_airflow(airflow, "flights", airflow={"default_args": {"pool": "narrow"}})["pool", "flights"]
+    narrow = of_airflow(airflow, "aircraft", airflow={"default_args": {"pool": "narrow"}})["pool", "aircraft"]
     assert narrow.severity is Severity.FAULT and "pool narrow counts deferred tasks" in narrow.what
-    none = of_airflow(airflow, "flights", airflow={"default_args": {"pool": "none"}})["pool", "flights"]
+    none = of_airflow(airflow, "aircraft", airflow={"default_args": {"pool": "none"}})["pool", "aircraft"]
     assert (none.severity, none.remedy) == (Severity.FAULT, "Create the pool.")
 
 

@@ -6,7 +6,7 @@ import typer
 
 
 def demo() -> None:
-    """Load 336,776 flights on embedded servers and verify the result.
+    """Load 336,776 flights on embedded servers, kill a task, backfill a month and verify the results.
 
     The servers keep running until Ctrl-C, unless CI=true.
     """

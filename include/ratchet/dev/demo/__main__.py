@@ -1,4 +1,4 @@
-"""Start the stack, publish while the pipelines run, wait until all is committed, prove it, stay.
+"""Start the stack, load the topics and kill a task on the way, correct a month, prove both, stay.
 
 Exit status: 0 only if every sink equals pandas' answer. With CI=true everything ends by itself after the result.
 """
@@ -10,15 +10,20 @@ import signal
 import sys
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
-from functools import partial
+from contextlib import closing
+from functools import cached_property, partial
 from threading import Event
 
+import pandas as pd
 import psutil
 from rich.console import Console
 
 from ratchet.dev.demo import content, project, report, watch
+from ratchet.dev.demo.airflow_api import PATIENCE_SECONDS, Dag, wait_for
 from ratchet.dev.demo.content import Content
-from ratchet.dev.demo.proof import prove
+from ratchet.dev.demo.correction import MONTH, Correction, txids_of
+from ratchet.dev.demo.kill import Kill, TaskKiller
+from ratchet.dev.demo.proof import Check, monthly_delays, prove, prove_transaction
 from ratchet.dev.demo.publisher import make_topic, publish
 from ratchet.dev.demo.warm import warm
 from ratchet.dev.stack import CORES, Stack
@@ -31,11 +36,10 @@ from ratchet.errors import RatchetError, StackError
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
 from ratchet.source.kafka import Kafka
-from ratchet.spec.loading import load_pipelines
+from ratchet.spec.loading import load_pipeline, load_pipelines
 from ratchet.spec.pipeline import Pipeline
 
-PATIENCE_SECONDS = 300
-"""How long the servers may be idle without processing a record before the demo gives up."""
+IDLE_CHECK_SECONDS = 5
 EXAMPLES = {"flights": content.flights, "aircraft": content.planes}
 SECONDS = {"flights": 0.0, "aircraft": 35.0}
 """How long publishing takes, from before Airflow starts until the pipelines have worked for a while.
@@ -53,11 +57,14 @@ class Demo:
         self.kafka = kafka
         self.ledger = Ledger(ledger_url)
         self.ledger_url = ledger_url
-        self.specs: dict[str, Pipeline] = {name: load_pipelines()[name] for name in EXAMPLES}
+        self.specs: dict[str, Pipeline] = {name: load_pipeline(name) for name in EXAMPLES}
         self.contents: dict[str, Content] = {name: make(self.specs[name]) for name, make in EXAMPLES.items()}
         self.counts: dict[str, int] = {}
         self._stop, self._threads = Event(), ThreadPoolExecutor(len(EXAMPLES))
-        self._publishing: list[Future] = []
+        self._publishing: dict[str, Future] = {}
+        self._correction = Correction(self.ledger, self.specs["flights"], DEMO)
+        self._kill: Kill | None = None
+        self._say = partial(console.print, markup=False, highlight=False, soft_wrap=True)
 
     def __enter__(self) -> Demo:
         return self
@@ -69,16 +76,17 @@ class Demo:
 
     def prepare(self) -> None:
         """Tables and topics, and what is missing in these begins to be published: the first run is to find records."""
+        self._correction.sync_code()
         migrate(self.ledger_url, load_pipelines().values())
         with Kafka(self.kafka) as kafka:
             there = {name: make_topic(kafka, of) for name, of in self.contents.items()}
         self.counts = {name: sum(of.values()) for name, of in there.items()}
-        self._publishing = [
-            self._threads.submit(
+        self._publishing = {
+            name: self._threads.submit(
                 publish, self.kafka, of, there[name], SECONDS[name], self._stop, _adder(self.counts, name)
             )
             for name, of in self.contents.items()
-        ]
+        }
 
     def warm(self, spark: str) -> None:
         """Have the server at `spark` ready for the first slices; a run does without it where that fails."""
@@ -88,16 +96,28 @@ class Demo:
             except RatchetError as error:
                 self.console.print(f"could not warm up Spark for {spec.name}: {error}", markup=False)
 
-    def drain(self) -> None:
-        """Return when all that is published is committed, and all is published.
+    def drain(self, dag: Dag, stages: report.Stages) -> None:
+        """Return when all that is published is committed, and all is published. One task is killed on the way.
 
         Raises StackError, with what the ledger knows, when nothing moves and the servers appear to be hung.
         """
         bars = report.Bars(self.console, sum(map(len, self.contents.values())))
-        with bars.shown():
-            self._watch(bars, self.counts, self._publishing)
+        self._publishing["flights"].result()
+        with closing(TaskKiller(self.ledger, self.specs["flights"], dag, DEMO)) as killer, bars.shown():
+            if killer.kill:
+                self._say(f"An earlier start of the demo {killer.kill}")
+            killer.arm(self.ledger_url)
+            dag.unpause()
+            self._watch(bars, dag, killer, stages)
+        self._kill = killer.kill
+        # An interrupted Backfill resumes by itself, and would change the tables during the comparison.
+        wait_for("the runs of flights to end", dag.is_idle)
+        stages.end("load")
 
-    def _watch(self, bars: report.Bars, counts: dict[str, int], publishing: list[Future]) -> None:
+    def _watch(self, bars: report.Bars, dag: Dag, killer: TaskKiller, stages: report.Stages) -> None:
+        counts, publishing = self.counts, self._publishing.values()
+        recovering: Kill | None = None
+        triggered_at, next_check = None, 0.0
         servers = partial(psutil.Process().children, recursive=True)
         seen, watchdog = None, Watchdog(servers, PATIENCE_SECONDS)
         wanted = {name: of.ends for name, of in self.contents.items()}
@@ -107,8 +127,22 @@ class Demo:
                     future.result()
             now = watch.progress(self.ledger, self.specs)
             bars.show(published=sum(counts.values()), processed=now.processed, committed=now.committed)
+            if kill := killer.poll():
+                stages.end("load")
+                self._say(f"The demo {kill}", style="bold")
+                recovering = kill
+            if recovering and any(line.txid == recovering.txid for line in watch.lines(self.ledger, "flights")):
+                stages.end("recovery from the kill")
+                self._say(f"Airflow ran the task again, and transaction {recovering.txid} is committed.", style="bold")
+                recovering = None
             if now.until == wanted:
                 return
+            if now.until["flights"] not in (wanted["flights"], triggered_at) and time.monotonic() > next_check:
+                next_check = time.monotonic() + IDLE_CHECK_SECONDS
+                # This month's scheduled run may have ended in an earlier start.
+                if dag.is_idle():
+                    dag.trigger()
+                    triggered_at = now.until["flights"]
             if (now, dict(counts)) != seen:
                 seen, watchdog = (now, dict(counts)), Watchdog(servers, PATIENCE_SECONDS)
             if symptom := watchdog.check():
@@ -123,8 +157,54 @@ class Demo:
         for name, spec in self.specs.items():
             self.console.print(report.transactions(spec, watch.lines(self.ledger, name)))
             self.console.print(report.overlap(name, watch.overlap(self.ledger, name)))
-        pairs = [(self.specs[name], self.contents[name]) for name in EXAMPLES]
-        checks = prove(self.ledger, *pairs)
+        checks = self._prove(self._txids.isin(self._correction.corrected_txids()))
+        if self._kill:
+            records = self.contents["flights"].records[self._txids == self._kill.txid]
+            checks.append(prove_transaction(self.ledger, self.specs["flights"], self._kill.txid, records))
+        else:
+            self._say(
+                "No task was killed, because an earlier start had processed the flights. "
+                "To see the kill, run `ratchet stack clean` and start the demo again."
+            )
+        return self._report(checks)
+
+    def correct(self, dag: Dag, stages: report.Stages) -> bool:
+        """Correct the transform, backfill one month, and return whether the sinks then equal pandas' answer."""
+        correction, flights = self._correction, self.contents["flights"]
+        if not correction.is_possible:
+            self._say(
+                "The Backfill was skipped, because the spec or transform of flights was edited. "
+                "To see it, run the demo in a fresh clone or an empty directory."
+            )
+            return True
+        self._say("\nThe transform has a bug: early departures count as negative delays, so the totals are too low.")
+        earlier, before = correction.corrected_txids(), correction.deploy()
+        self._say(f"The correction counts them as 0 minutes: {correction.file}")
+        txids = set(self._txids[flights.records["month"] == MONTH.month].tolist())
+        if txids <= earlier:
+            self._say(f"An earlier start of the demo backfilled {MONTH:%B}.")
+        else:
+            self._say(f"Running an Airflow Backfill of {MONTH:%B} only …", style="bold")
+            self._say(f"The run {dag.backfill(MONTH)} succeeded.")
+            stages.end("Backfill")
+        if flights.records["month"][self._txids.isin(txids)].nunique() > 1:
+            self._say("Transactions are replayed whole, and these also contain flights of neighboring months.")
+        corrected = self._txids.isin(earlier | txids)
+        equal = self._report(self._prove(corrected))
+        after, expected = correction.totals(), monthly_delays(flights, corrected)
+        self.console.print(report.months(before, after, expected))
+        stages.end("second comparison")
+        return equal and after == expected
+
+    @cached_property
+    def _txids(self) -> pd.Series:
+        return txids_of(self.ledger, "flights", self.contents["flights"].records)
+
+    def _prove(self, corrected: pd.Series) -> list[Check]:
+        flights, planes = ((self.specs[name], self.contents[name]) for name in EXAMPLES)
+        return prove(self.ledger, flights, planes, corrected)
+
+    def _report(self, checks: list[Check]) -> bool:
         self.console.print(report.proof(checks))
         for check in checks:
             for difference in check.differences:
@@ -141,7 +221,7 @@ def main() -> int:
         console = Console(width=170)
     # `make down` sends SIGTERM: end as with Ctrl-C.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    equal = False
+    equal, stages = False, report.Stages()
     try:
         if not IS_CHECKOUT:
             project.create(CHECKOUT)
@@ -167,8 +247,11 @@ def main() -> int:
             meanwhile=meanwhile,
             slices_at_once=CORES,
         ) as stack:
-            equal = _show(console, stack, demos[0])
+            stages.end("startup")
+            dag = Dag(stack.airflow_url, "flights")
+            equal = _show(console, stack, demos[0], dag, stages)
             if os.environ.get("CI") != "true":
+                dag.wait_for_backfills()
                 console.print("press Ctrl-C to stop the servers, or run `ratchet stack down` in another terminal")
                 signal.pause()
     except KeyboardInterrupt:
@@ -178,11 +261,14 @@ def main() -> int:
     return 0 if equal else 1
 
 
-def _show(console: Console, stack: Stack, demo: Demo) -> bool:
+def _show(console: Console, stack: Stack, demo: Demo, dag: Dag, stages: report.Stages) -> bool:
     started = time.monotonic()
     console.print(f"Airflow: {stack.airflow_url} (no password needed)", markup=False)
-    demo.drain()
+    demo.drain(dag, stages)
     equal = demo.tell()
+    stages.end("comparison")
+    equal = equal and demo.correct(dag, stages)
+    console.print(str(stages), markup=False)
     peak = sorted(stack.peak_memory().items(), key=lambda item: -item[1])
     said = ", ".join(f"{name} {held / 2**20:,.0f}" for name, held in peak)
     console.print(f"peak memory in MiB: {said}", markup=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
 from pathlib import Path
 
 from ratchet.errors import StackError
@@ -9,10 +10,12 @@ from ratchet.operate.project.layout import DAG_FILE, Layout
 from ratchet.operate.project.scaffold import write
 
 TEMPLATES = Path(__file__).with_name("templates")
+_OUTDATED = ("3b91db3848ab", "4b94f6dbdf66", "ae29b1e4fd2d", "c38666325609", "e0688c5d91d0")
+"""SHA-256 prefixes of the flights templates of earlier releases, which cannot run the Backfill."""
 
 
 def create(directory: Path) -> None:
-    """Write the demo's specs, transform and DAG file, keeping those that an earlier demo wrote.
+    """Write the demo's specs, transform and DAG file, keeping those that the user has edited.
 
     Raises:
         StackError: The directory holds another project, whose Airflow would pick up the demo's DAGs.
@@ -24,11 +27,22 @@ def create(directory: Path) -> None:
         layout.specs / "flights.py": "flights_spec",
         layout.transforms / "flights.py": "flights_transform",
     }
+    for path, name in templates.items():
+        if path.exists() and sha256(path.read_bytes()).hexdigest().startswith(_OUTDATED):
+            replace_file(path, (TEMPLATES / f"{name}.template").read_text())
     if all(path.exists() for path in templates):
         return
-    if any(path not in templates and path.name not in (DAG_FILE, "__init__.py") for path in dags.rglob("*.py")):
+    generated = (DAG_FILE, "__init__.py", "flights_correction.py")
+    if any(path not in templates and path.name not in generated for path in dags.rglob("*.py")):
         raise StackError(f"{dags} belongs to another project. Run the demo in an empty directory.")
     files = {
         path: (TEMPLATES / f"{name}.template").read_text() for path, name in templates.items() if not path.exists()
     }
     write(layout.missing_files(with_transforms=True) | files)
+
+
+def replace_file(path: Path, text: str) -> None:
+    """Write a file so that neither a running task nor a resumed demo can see a part of it."""
+    draft = path.with_suffix(".new")
+    draft.write_text(text)
+    draft.replace(path)

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 import pandas as pd
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, TableClause, select, sql
 
 from ratchet.dev.demo.content import Content
 from ratchet.ledger.connection import Ledger
@@ -34,8 +34,16 @@ class Check:
         return not self.differences
 
 
-def prove(ledger: Ledger, flights: tuple[Pipeline, Content], planes: tuple[Pipeline, Content]) -> list[Check]:
-    """Compare every sink, the dead letters and the txids of all rows, in one snapshot of the database."""
+def prove(
+    ledger: Ledger,
+    flights: tuple[Pipeline, Content],
+    planes: tuple[Pipeline, Content],
+    corrected: pd.Series | None = None,
+) -> list[Check]:
+    """Compare every sink, the dead letters and the txids of all rows, in one snapshot of the database.
+
+    `corrected` is true for the flights whose delay must follow the corrected rule.
+    """
     with ledger.snapshot() as conn:
         spec, content = flights
         good = content.records[content.records["kind"] == "ordinary"]
@@ -46,7 +54,7 @@ def prove(ledger: Ledger, flights: tuple[Pipeline, Content], planes: tuple[Pipel
             _same(
                 "delay_by_carrier_month: per key",
                 _read(conn, spec, "delay_by_carrier_month", *DELAYS),
-                _delays(good),
+                _delays(_departures(content, corrected)),
             ),
             _same(
                 "last_flight: per key",
@@ -91,8 +99,29 @@ DELAYS = ("carrier", "month", "delay_sum", "delay_min", "delay_max", "departures
 LAST = ("tailnum", "scheduled", "carrier", "flight", "origin", "dest", *PLACE)
 
 
-def _delays(good: pd.DataFrame) -> Rows:
-    departed = good[good["dep_delay"].notna()]
+def prove_transaction(ledger: Ledger, spec: Pipeline, txid: int, records: pd.DataFrame) -> Check:
+    """Compare the flights of the killed task's transaction with the records that were planned into it."""
+    table = visible_rows(spec, "flights")
+    with ledger.snapshot() as conn:
+        rows = conn.execute(select(*(table.c[c] for c in FLIGHTS)).where(table.c._txid == txid))
+        expected = _expected(records[records["kind"] == "ordinary"], *FLIGHTS)
+        return _same(f"flights: transaction {txid}, whose task was killed", map(tuple, rows), expected)
+
+
+def monthly_delays(flights: Content, corrected: pd.Series) -> dict[int, int]:
+    """Return pandas' total minutes of delay for each month."""
+    totals = _departures(flights, corrected).groupby("month")["dep_delay"].sum()
+    return dict(zip(totals.index.tolist(), totals.tolist(), strict=True))
+
+
+def _departures(flights: Content, corrected: pd.Series | None) -> pd.DataFrame:
+    records, delay = flights.records, flights.records["dep_delay"]
+    if corrected is not None:
+        records = records.assign(dep_delay=delay.mask(corrected, delay.clip(lower=0)))
+    return records[(records["kind"] == "ordinary") & delay.notna()]
+
+
+def _delays(departed: pd.DataFrame) -> Rows:
     by_key = departed.groupby(["carrier", "month"])["dep_delay"].agg(["sum", "min", "max", "count"])
     return _expected(by_key.reset_index(), "carrier", "month", "sum", "min", "max", "count")
 
@@ -118,8 +147,15 @@ def _expected(frame: pd.DataFrame, *columns: str) -> Rows:
     return plain.itertuples(index=False, name=None)
 
 
+def visible_rows(spec: Pipeline, name: str) -> TableClause:
+    """Return the table or view that users query, which has neither uncommitted nor replaced rows."""
+    sink = sink_of(spec, name)
+    schema, relation = sink.table
+    return sql.table(relation, *(sql.column(c.name, c.type) for c in sink.tables[0].c), schema=schema)
+
+
 def _read(conn: Connection, spec: Pipeline, sink: str, *columns: str) -> Rows:
-    table = sink_of(spec, sink).tables[0]
+    table = visible_rows(spec, sink)
     return map(tuple, conn.execute(select(*(table.c[c] for c in columns))))
 
 
@@ -135,7 +171,7 @@ def _dead_letters(conn: Connection, spec: Pipeline) -> Rows:
 
 def _strays(conn: Connection, spec: Pipeline) -> Rows:
     """Rows whose txid is not committed, or whose offset is not in that transaction's range."""
-    table = sink_of(spec, "flights").tables[0]
+    table = visible_rows(spec, "flights")
     home = (
         select(ranges)
         .join(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import calendar
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -73,6 +74,35 @@ def overlap(name: str, most: Overlap) -> str:
     """The greatest number of transactions under way at once, in a sentence."""
     at = f"{most.at:%H:%M:%S} UTC" if most.at else "no time"
     return f"{name}: at most {most.transactions} transactions were processed or waiting at once, first at {at}"
+
+
+def months(before: dict[int, int], after: dict[int, int], expected: dict[int, int]) -> Table:
+    """Each month's total before and after the Backfill, beside pandas' answer."""
+    table = Table(title="total minutes of departure delay in 2013", title_justify="left")
+    for header in ("month", "before", "after", "change", "pandas", "equal"):
+        table.add_column(header, justify="left" if header in ("month", "equal") else "right")
+    for month, minutes in expected.items():
+        old, new = before.get(month, 0), after.get(month, 0)
+        figures = f"{old:,}", f"{new:,}", f"{new - old:+,}" if new != old else "none", f"{minutes:,}"
+        verdict = "[green]equal" if new == minutes else "[red]DIFFERENT"
+        table.add_row(calendar.month_name[month], *figures, verdict, style="bold" if new != old else None)
+    return table
+
+
+class Stages:
+    """The durations of the demo's consecutive stages."""
+
+    def __init__(self) -> None:
+        self._since = time.monotonic()
+        self._seconds: dict[str, float] = {}
+
+    def end(self, name: str) -> None:
+        """Add the time since the previous call to this stage."""
+        since, self._since = self._since, time.monotonic()
+        self._seconds[name] = self._seconds.get(name, 0) + self._since - since
+
+    def __str__(self) -> str:
+        return "durations: " + ", ".join(f"{name} {seconds:.0f} s" for name, seconds in self._seconds.items())
 
 
 def proof(checks: list[Check]) -> Table:
