@@ -332,9 +332,11 @@ class IcebergClient(LakeClient):
                     "the destination."
                 )
             elif not is_same_type(existing.field_type, field.field_type):
+                rebuild = " To rebuild the table instead, move it away and run `ratchet attach --anew`."
                 raise DestinationRefused(
                     f"{self._where}: column {name} is {existing.field_type}, but the sink writes {field.field_type}. "
-                    "Change its type in the destination, or rename it there so that a new column is added."
+                    "Change its type in the destination if Iceberg allows that, or rename it there so that a new "
+                    f"column is added, with null in older rows.{'' if self._owner.direct else rebuild}"
                 )
         for field in table_schema.fields:
             if field.required and written.get(field.name, True):
