@@ -15,7 +15,7 @@ MODULE = """from ratchet import *
 def route(name, *more):
     topic = Topic(f"db.public.{name}", key=KafkaConnect("id int"), value=Debezium("v int"))
     return Route(topic, sinks=[Upsert(name, key="id int", columns="v int"), *more])
-TOTALS = Accumulate("totals", of="orders", count="n")
+TOTALS = Accumulate("order_count", of="orders", count="n")
 PIPELINE = Pipeline(name="copies", routes=[route("orders", TOTALS), route("items")])
 """
 
@@ -40,7 +40,7 @@ def test_differences_from_the_source(open_, as_, ledger, more, monkeypatch):
         notice = page.get_by_role("region", name="Mirrored tables")
         expect(notice).to_contain_text("ordersDiffers from sourceThe source was truncated", timeout=60_000)
         expect(notice).to_contain_text("itemsMay differ from source")
-        expect(page.get_by_role("row").filter(has_text="public.totals")).to_contain_text("totals of another sink")
+        expect(page.get_by_role("row").filter(has_text="public.order_count")).to_contain_text("totals of another sink")
         shot(page, "mirror")
         assert axe_of(page) == 0
         assert as_("ines").get("/source-differences", params={"pipeline": "copies"}).json()["pipelines"] == []

@@ -6,8 +6,10 @@ from io import BytesIO
 
 import pytest
 from fastavro import schemaless_writer
+from google.protobuf.timestamp_pb2 import Timestamp
+from msgspec import msgpack
 
-from ratchet import Avro, Debezium, Json, KafkaConnect, Pipeline, Route, Topic, Upsert
+from ratchet import Avro, Debezium, Json, KafkaConnect, MessagePack, Pipeline, Protobuf, Route, Topic, Upsert
 from ratchet.errors import Refused
 from ratchet.formats.envelope import Envelope
 from ratchet.testing import Record, Sandbox
@@ -16,6 +18,7 @@ from ratchet.values.sightings import Kind
 from tests.formats.connect_records import struct, temporal
 
 BASE = 10**18
+PROTO = 'syntax = "proto3"; import "google/protobuf/timestamp.proto"; message Key { google.protobuf.Timestamp at = 1; }'
 AVRO = {
     "type": "record",
     "name": "Key",
@@ -32,6 +35,11 @@ def avro(nanos):
     return buffer.getvalue()
 
 
+def protobuf(nanos):
+    field = Timestamp(seconds=1, nanos=nanos).SerializeToString()
+    return bytes([0x0A, len(field)]) + field
+
+
 def text(nanos):
     return f"2026-03-02T10:00:00.{nanos:09}Z"
 
@@ -46,6 +54,8 @@ KEYS = {
     "text": ("at timestamp", text),
     "seconds": ("at timestamp(seconds)", lambda n: f"1772461800.{n:09}"),
     "avro": (Avro("at timestamp", schema=json.dumps(AVRO)), avro),
+    "protobuf": (Protobuf("at timestamp", schema=PROTO, message="Key"), protobuf),
+    "msgpack": (MessagePack("at timestamp"), lambda n: msgpack.encode({"at": msgpack.Ext(-1, (n << 34).to_bytes(8))})),
 }
 
 
