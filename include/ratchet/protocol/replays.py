@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
 
-from sqlalchemy import ColumnElement, Connection, Executable, delete, exists, func, or_, select, true, update
+from sqlalchemy import ColumnElement, Connection, Executable, case, delete, exists, func, or_, select, true, update
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.errors import NotRevisable
@@ -39,24 +39,35 @@ def enqueue(
     releases: str | None = None,
     *,
     accept_loss: bool = False,
+    for_backfill: bool = False,
 ) -> list[int]:
     """Queue a replay of each transaction, and return the txids whose entries are new or changed, in order.
 
     With `releases`, queue a release of the dead letters whose errors contain that text. A transaction has at most one
     entry. A replay replaces a release, whose records it also processes, and a release of all dead letters replaces a
-    filtered one. A replay with `accept_loss` replaces one without. Otherwise the existing entry remains,
-    but passes from a Backfill run to the new requester, so that cancelling the Backfill does not cancel it.
+    filtered one. A replay with `accept_loss` replaces one without. Otherwise the existing entry remains.
+    Cancelling a Backfill cancels its runs' entries, so an entry that it shares always names the other requester.
 
     The requester's code version is stored. No process can tell which of two versions is newer, so a run uses its own
     code and reports a difference. The caller holds the pipeline's lock and has checked that replays are possible.
     """
-    added, existing = list[int](), list[int]()
+    added: list[int] = []
     code = spec.code_hash
     covers_existing = {None: true(), "": replays.c.releases.is_not(None)}.get(releases, replays.c.releases == releases)
     differs = or_(replays.c.code_hash != code, replays.c.releases.is_distinct_from(releases))
     if accept_loss:
         differs |= ~replays.c.accept_loss
-    for txid in sorted(txids, reverse=fills.is_newest_first(conn, spec)):
+    txids = sorted(txids, reverse=fills.is_newest_first(conn, spec))
+    r, c = requests.c, replays.c
+    run = case((r.clear_number == 0, r.run_id), else_=func.concat(r.run_id, "#", r.clear_number))
+    of_backfill = c.who.in_(select(run).where(r.pipeline == spec.name, r.kind == "backfill"))
+    shared = update(replays).where(c.pipeline == spec.name, among(c.txid, txids), of_backfill)
+    conn.execute(shared.values(who=who, reason=why))
+    changes: dict[str, object] = {"at": func.clock_timestamp(), "late": c.late & c.given_up.is_(None)}
+    if for_backfill:
+        is_free = c.given_up.is_not(None)
+        changes |= {"who": case((is_free, who), else_=c.who), "reason": case((is_free, why), else_=c.reason)}
+    for txid in txids:
         values = {
             "who": who,
             "reason": why,
@@ -68,20 +79,13 @@ def enqueue(
         statement = insert(replays).values(pipeline=spec.name, txid=txid, **values)
         upsert = statement.on_conflict_do_update(
             index_elements=["pipeline", "txid"],
-            set_={**values, "at": func.clock_timestamp(), "late": replays.c.late & replays.c.given_up.is_(None)},
+            set_={**values, **changes},
             where=or_(replays.c.given_up.is_not(None), covers_existing & differs),
         )
         if conn.execute(upsert.returning(replays.c.txid)).scalar_one_or_none() is None:
-            existing.append(txid)
             continue
         added.append(txid)
         _record(conn, spec.name, txid, who, why, ASKED if releases is None else RELEASE, code=code)
-    if existing:
-        r, c = requests.c, replays.c
-        is_requester = c.who.in_([r.run_id, func.concat(r.run_id, "#", r.clear_number)])
-        of_backfill = exists().where(r.pipeline == spec.name, r.kind == "backfill", is_requester)
-        shared = update(replays).where(c.pipeline == spec.name, among(c.txid, existing), of_backfill)
-        conn.execute(shared.values(who=who, reason=why))
     return sorted(added)
 
 

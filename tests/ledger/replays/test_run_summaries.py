@@ -4,7 +4,7 @@ import pytest
 
 from ratchet import Accumulate, Append, First, Json, Pipeline, Topic
 from ratchet.errors import RecordsLost
-from ratchet.ledger import requests
+from ratchet.ledger import record_erasures, requests
 from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.replays import diff, release, replay
 from ratchet.operate.runs.cancellation import cancel_replays
@@ -146,3 +146,27 @@ def test_cancelling_a_backfill_spares_other_requests(box, clear):
     assert cancel_replays(box._ledger, runner.run) == [2, 4]
     succeeded, summary = box.complete(runner)
     assert not succeeded and "transaction 2 was cancelled" in summary and box.replayed() == [1, 3]
+
+
+@pytest.mark.slow
+def test_cancelling_a_backfill_spares_the_requests_that_it_replaced(box):
+    for number in range(3):
+        box.commit([sale(number, on=1), sale(number + 10, on=1, wrong="text")])
+    release.ask(box._ledger, box.spec, 1, 1, "", *AUDIT)
+    replay.ask(box._ledger, box.spec, 2, 2, *AUDIT)
+    earlier = box.backfill(1)
+    box.deploy(declare("fee bigint from correct"))
+    runner = box.backfill(1, clear=1)
+    assert cancel_replays(box._ledger, earlier.run) == []
+    assert cancel_replays(box._ledger, runner.run) == [3]
+    assert not box.complete(runner)[0] and box.replayed() == [1, 2]
+
+
+@pytest.mark.slow
+def test_cancelling_a_backfill_spares_erasures(box):
+    for number in range(2):
+        box.commit([sale(number, on=1)])
+    runner = box.backfill(1)
+    with box._ledger.begin() as conn:
+        record_erasures.record(conn, "sales", 1, 1, [(0, 0)], *AUDIT)
+    assert cancel_replays(box._ledger, runner.run) == [2]

@@ -4,22 +4,26 @@ from __future__ import annotations
 
 from sqlalchemy import select
 
-from ratchet.ledger import schema
+from ratchet.ledger import record_erasures, schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_pipeline
 from ratchet.ledger.work import Run
 from ratchet.operate.replays.replay import STEP
+from ratchet.operate.snapshot.versions import batches
 from ratchet.protocol import replays
 
 
 def cancel_replays(ledger: Ledger, run: Run) -> list[int]:
     """Cancel the queued replays that only this run has requested, and return their txids. Started ones finish."""
     c, pipeline, cancelled = schema.replays.c, run.dag_id, list[int]()
-    own = select(c.txid).where(c.pipeline == pipeline, c.who == str(run), c.given_up.is_(None)).order_by(c.id)
-    while True:
+    own = select(c.txid).where(c.pipeline == pipeline, c.who == str(run), c.given_up.is_(None)).order_by(c.txid)
+    with ledger.begin() as conn:
+        txids = conn.scalars(own).all()
+    for part in batches(txids, STEP):
         with ledger.begin() as conn:
-            if conn.scalar(own.limit(1)) is None:
-                return sorted(cancelled)
             lock_pipeline(conn, pipeline)
-            for txid in conn.scalars(own.limit(STEP)).all():
+            # An erasure needs its replay, whoever has queued it.
+            erased = record_erasures.outdated(conn, pipeline, part[0], part[-1])
+            for txid in [each for each in conn.scalars(own.where(c.txid.in_(part))) if each not in erased]:
                 cancelled += replays.cancel_queued(conn, pipeline, txid, txid, str(run), "its Backfill was cancelled")
+    return cancelled

@@ -128,7 +128,7 @@ def submit(ledger: Ledger, spec: Pipeline, run: Run, request: Request, reason: s
             line = lock_pipeline(conn, spec.name)
             assert line is not None, "the pipeline has transactions"
             needed = _needed(conn, spec, line, part, request)
-            replays.enqueue(conn, spec, needed, str(run), reason)
+            replays.enqueue(conn, spec, needed, str(run), reason, for_backfill=request.kind == "backfill")
     with ledger.begin() as conn:
         requests.store(conn, request)
 
@@ -148,7 +148,8 @@ def extend(ledger: Ledger, spec: Pipeline, run: Run, request: Request) -> bool:
         )
         if added := [txid for txid in later if txid not in settled and txid <= request.until_txid]:
             reason = "it was processed before its period was requested"
-            replays.enqueue(conn, spec, _needed(conn, spec, line, added, request), str(run), reason)
+            needed = _needed(conn, spec, line, added, request)
+            replays.enqueue(conn, spec, needed, str(run), reason, for_backfill=request.kind == "backfill")
             requests.change(conn, request, txids=sorted([*request.txids, *added]))
     return bool(added)
 
