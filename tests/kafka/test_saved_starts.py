@@ -6,10 +6,14 @@ from uuid import uuid4
 import pytest
 from kafka import TopicPartition
 from kafka.admin import NewPartitions
+from sqlalchemy import select, update
+from structlog.testing import capture_logs
 
 from ratchet import Append, Pipeline, Topic
+from ratchet.dev.stack import Stack
 from ratchet.errors import RecordsLost
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.schema import identity
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import accept_loss
 from ratchet.operate.deletion.drop import drop
@@ -18,6 +22,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.operate.next_plan import upcoming
 from ratchet.operate.upkeep import mirror
 from ratchet.protocol.begin import begin
+from ratchet.source.kafka import Kafka
 from ratchet.testing.sandbox import _database
 from tests.ledger.staging import always_active
 from tests.until import until
@@ -30,10 +35,19 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def backup(driven):
-    """A second ledger, which receives only the steps that precede the backup."""
+def staging(driven):
     with _database(driven.ledger.url) as url, Ledger(url) as ledger:
+        migrate(url, [])
         yield Driven(ledger, driven.client, driven.properties)
+
+
+@pytest.fixture
+def backup(driven, staging):
+    """A ledger with the same id, which receives only the steps that precede the backup."""
+    migrate(driven.ledger.url, [])
+    with driven.ledger.begin() as original, staging.ledger.begin() as copy:
+        copy.execute(update(identity).values(id=original.scalar(select(identity))))
+    return staging
 
 
 def start(driven, spec):
@@ -100,3 +114,36 @@ def test_recreated_pipeline_starts_at_the_end(driven, make_topic):
     start(driven, spec)
     send(driven.properties, topic, 1)
     assert plan(driven, spec) == [(topic, 0, 3)]
+
+
+def test_another_ledger_starts_at_the_end(driven, staging, make_topic):
+    spec = single(topic := make_topic(), "latest")
+    start(staging, spec)
+    send(driven.properties, topic, 3)
+    migrate(driven.ledger.url, [spec])
+    assert [each.severity for each in _begin(driven.properties, driven.ledger, spec)] == ["warning"]
+    start(driven, spec)
+    send(driven.properties, topic, 1)
+    assert plan(driven, spec) == [(topic, 0, 3)]
+
+
+@pytest.mark.all
+def test_latest_needs_no_group_coordinator(tmp_path, ledger_url, monkeypatch):
+    def without_offsets_topic(server):
+        server.command += ["--override", "offsets.topic.replication.factor=3"]
+
+    spec = single("t", "latest")
+    migrate(ledger_url, [spec])
+    with (
+        Stack(tmp_path / "stack", {"kafka"}, alter=without_offsets_topic) as stack,
+        Kafka(stack.kafka) as client,
+        Ledger(ledger_url) as ledger,
+    ):
+        client.admin.create_topics({"t": {"num_partitions": 1, "replication_factor": 1}}, wait_for_metadata=True)
+        send(stack.kafka, "t", 2)
+        monkeypatch.setattr("ratchet.source.client.TAKEOVER_SECONDS", 1)
+        with capture_logs() as logs:
+            begin(ledger, spec, Run("p", "first"), partial(client.offsets, spec.source), always_active)
+        assert any("ratchet-p could not be read" in each["event"] for each in logs)
+        send(stack.kafka, "t", 1)
+        assert plan(Driven(ledger, client, stack.kafka), spec) == [("t", 0, 2)]

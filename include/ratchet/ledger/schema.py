@@ -835,6 +835,13 @@ roles = Table(
     comment="the roles to which a migration grants privileges on new sinks",
 )
 
+identity = Table(
+    "identity",
+    metadata,
+    Column("id", Text, primary_key=True),
+    comment="one random id, which tells a restored ledger from another ledger",
+)
+
 legal_moves = Table(
     "legal_moves",
     metadata,

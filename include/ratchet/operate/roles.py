@@ -51,6 +51,7 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "sink_starts": ("SELECT",),
     "drops": ("SELECT",),
     "prunes": ("SELECT",),
+    "identity": ("SELECT",),
     "legal_moves": ("SELECT",),
     "targets": ("SELECT",),
     "alembic_version": ("SELECT",),

@@ -22,14 +22,17 @@ from kafka.protocol.consumer import OffsetForLeaderEpochRequest
 from kafka.structs import OffsetAndTimestamp
 
 from ratchet.errors import (
+    BrokerUnreachable,
     GroupHasMembers,
     IncompleteRead,
+    NotGranted,
     RecordsLost,
     TopicChanged,
     UnknownTopic,
 )
 from ratchet.ledger.topics import Topics, titled
 from ratchet.ledger.work import OffsetRange
+from ratchet.logs import get_logger
 from ratchet.source.client import TIMEOUT_MS
 from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.interval import IntervalEnd, Stamps, interval_ends, millis, stamps_of
@@ -104,8 +107,6 @@ class Kafka(MetadataClient):
             kept = self._kept(names, compacted=not isinstance(asked, Sequence) and asked.compacted)
             lookups = {start for name, start in known.lookups if name is None or name in topics.ids}
             groups = {each.name: self._group(each.name) for each in lookups if isinstance(each, ConsumerGroup)}
-            own = next((each.group for each in lookups if isinstance(each, GroupMetadata)), None)
-            metadata = self._group_metadata(own) if own and set(names) - set(known.topics.names) else {}
             beginning = self._list_offsets(topics, places, OffsetSpec.EARLIEST)
             latest = self._listed(topics, places, OffsetSpec.LATEST)
             logs = {} if known.lineages is None else self._compared(topics, known.lineages, latest, beginning)
@@ -131,12 +132,15 @@ class Kafka(MetadataClient):
                 kept_tombstones=kept,
                 times={each: self._since(topics, each, written) for each in lookups if isinstance(each, datetime)},
                 groups=groups,
-                group_metadata={p: metadata[topics.place(p)] for p in places if topics.place(p) in metadata},
             )
 
         named = asked if isinstance(asked, Sequence) else [*asked.names]
         right = describe_privilege([*named]) if named else f"DESCRIBE on the topics that {asked.pattern!r} matches"
         found = self._with_retries(look, right)
+        own = next((each.group for _, each in known.lookups if isinstance(each, GroupMetadata)), None)
+        if own and set(found.topics.ids) - set(known.topics.names):
+            metadata, place = self._group_metadata(own), found.topics.place
+            found = replace(found, group_metadata={p: metadata[place(p)] for p in found.stable if place(p) in metadata})
         return found if before is None else self._wanted(found, before)
 
     def offsets_at(self, offsets: TopicOffsets, partitions: list[int], at: datetime) -> dict[int, int]:
@@ -282,10 +286,17 @@ class Kafka(MetadataClient):
         return GroupOffsets(name, bool(states - {"Empty", "Dead"}), committed)
 
     def _group_metadata(self, name: str) -> dict[Place, str]:
+        """Fetch the metadata of a group's offsets if possible. Runs must also work without consumer groups."""
         try:
-            fetched = self._open().list_group_offsets({name: None})[name]
-        except client_errors.GroupAuthorizationFailedError:
-            # Runs do not need access to the group, and without it maintenance has saved nothing there.
+            fetched = self._with_retries(lambda: self._open().list_group_offsets({name: None})[name])
+        except NotGranted:
+            # Maintenance cannot have saved anything either.
+            return {}
+        except BrokerUnreachable as error:
+            get_logger().warning(
+                f'Consumer group {name} could not be read ({error.__cause__}), so "latest" is the current end of the '
+                "topic. If the ledger was restored, that skips the records since the original start."
+            )
             return {}
         return {(tp.topic, tp.partition): each.metadata or "" for tp, each in fetched.items() if each.offset >= 0}
 

@@ -23,6 +23,7 @@ from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
+from ratchet.protocol.offsets import saved_starts
 from ratchet.protocol.plan import previous_until
 from ratchet.protocol.votes import cast_vote
 
@@ -306,3 +307,17 @@ def finish(ledger, spec, begun) -> None:
         sinks = write_all(ledger, spec, work, {"rows": rows_of(spec, work)["rows"]})
         cast_vote(ledger, spec, work.token, vote_of(spec, work, sinks))
     commit(ledger, spec, begun.claim)
+
+
+@pytest.mark.slow
+def test_pruning_keeps_the_saved_starts(aged):
+    spec = SPEC.model_copy(update={"source": SPEC.source.model_copy(update={"begin": "latest"})})
+
+    def saved():
+        with aged.begin() as conn:
+            return saved_starts.encode(conn, spec, read_line(conn, spec.name))
+
+    before = saved()
+    prune(aged, SPEC, "a test", "me")
+    assert 1 not in txids(aged)["ranges"]
+    assert before and saved() == before

@@ -65,7 +65,7 @@ class Database:
             self._conn.execute(sql.SQL("alter database {} set {} to {}").format(database, sql.Identifier(name), values))
         # The checks of the tables would not let the history go.
         self._conn.execute("set session_replication_role = replica")
-        own = [table for table in metadata.sorted_tables if table.name not in ("legal_moves", "targets")]
+        own = [table for table in metadata.sorted_tables if table.name not in ("identity", "legal_moves", "targets")]
         self._of_ledger = [table.name for table in own]
         tables = [*own, *(table for spec in specs for sink in all_sinks_of(spec) for table in sink.tables)]
         self._tables = {table.name: sql.Identifier(table.schema or "public", table.name) for table in tables}

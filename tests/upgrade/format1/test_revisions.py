@@ -54,6 +54,7 @@ FROZEN = {
     "0022_sightings.py": "34550562db7e91d506a5400a2b883c2dd539cb5e3324283eeb961dd67083696b",
     "0023_period_calendars.py": "4774273fa2baaf990f4e61a512c3d460a02b2c947f6702685d8f3a09b23aa49b",
     "0024_sink_starts.py": "8e03ba6aae70d040fbf5591b755608bae56525ef13716f9fe33a4aff2d738579",
+    "0025_identity.py": "222085496a2264f82da7744ce618f77769a6e10dbf6351f18a777fd44b3ba89e",
 }
 EXTRA_REVISION = f"""
 from alembic import op

@@ -114,7 +114,7 @@ def _begin(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator
         line = read_line(conn, spec.name)
         rule = read_start(conn, line).rule if line and not spec.routes else spec.source.rule
         ignored = route_rules.describe_ignored(conn, spec, line) if line else None
-    findings = [*_skipped_after_restore(kafka, spec, line), *_unusable_start(kafka, ledger, spec, line)]
+    findings = [*_skipped_after_restore(kafka, ledger, spec, line), *_unusable_start(kafka, ledger, spec, line)]
     if ignored:
         findings.append(warning("begin", ignored, f"Restore the earlier value. {route_rules.RELOAD}."))
     if rule != spec.source.rule:
@@ -132,8 +132,10 @@ def _unusable_start(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline, li
             yield warning("begin", *refusal)
 
 
-def _skipped_after_restore(kafka: Mapping[str, str], spec: Pipeline, line: Line | None) -> Iterator[Finding]:
-    """Warn if a topic will start at its end although an earlier release, which saved no start, has read it."""
+def _skipped_after_restore(
+    kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline, line: Line | None
+) -> Iterator[Finding]:
+    """Warn if a topic will start at its end although it was read before, because this ledger has no saved start."""
     option, group = "join" if line else "begin", saved_starts.group_of(spec.name)
     latest = [each.source for each in spec.routes or [spec] if getattr(each.source, option) == "latest"]
     if not latest:
@@ -146,7 +148,9 @@ def _skipped_after_restore(kafka: Mapping[str, str], spec: Pipeline, line: Line 
             read = sorted({topic for topic, _ in client.mirrored(group, new)}) if new else []
         if read:
             offsets = start_check.fetch_offsets(kafka, spec, line)
-            read = sorted(set(read) - {offsets.topics.name(p) for p, text in offsets.group_metadata.items() if text})
+            with ledger.snapshot() as conn:
+                saved = saved_starts.decode(conn, spec.name, offsets)
+            read = sorted(set(read).difference(map(offsets.topics.name, saved)))
     except RatchetError as error:
         # Runs do not need access to the group.
         yield warning("begin", f"not checked: {error}", f"Run `ratchet explain {error.code}` for the remedy.")
