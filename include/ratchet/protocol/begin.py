@@ -372,7 +372,9 @@ def _resume(
         return _committed_by_another(where, original, Eligibility(conn, spec, line))
     if replays.is_in_progress(conn, spec.name, besides=before.txid) or _is_requested(conn, newest):
         Eligibility(conn, spec, line).check_start(before.txid)
-        if not replays.is_queued(conn, spec.name, before.txid):
+        if replays.is_queued(conn, spec.name, before.txid):
+            replays.adopt(conn, spec.name, [before.txid], str(run), f"run {run.run_id} was cleared")
+        else:
             replays.enqueue(conn, spec, [before.txid], str(run), f"run {run.run_id} was cleared")
         # A begin that is repeated asks no second time.
         claims.bind(conn, run, original.token)

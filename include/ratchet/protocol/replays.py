@@ -58,11 +58,8 @@ def enqueue(
     if accept_loss:
         differs |= ~replays.c.accept_loss
     txids = sorted(txids, reverse=fills.is_newest_first(conn, spec))
-    r, c = requests.c, replays.c
-    run = case((r.clear_number == 0, r.run_id), else_=func.concat(r.run_id, "#", r.clear_number))
-    of_backfill = c.who.in_(select(run).where(r.pipeline == spec.name, r.kind == "backfill"))
-    shared = update(replays).where(c.pipeline == spec.name, among(c.txid, txids), of_backfill)
-    conn.execute(shared.values(who=who, reason=why))
+    adopt(conn, spec.name, txids, who, why)
+    c = replays.c
     changes: dict[str, object] = {"at": func.clock_timestamp(), "late": c.late & c.given_up.is_(None)}
     if for_backfill:
         is_free = c.given_up.is_not(None)
@@ -87,6 +84,15 @@ def enqueue(
         added.append(txid)
         _record(conn, spec.name, txid, who, why, ASKED if releases is None else RELEASE, code=code)
     return sorted(added)
+
+
+def adopt(conn: Connection, pipeline: str, txids: Sequence[int], who: str, why: str) -> None:
+    """Take over the entries that Backfills have queued for these transactions, so that they outlast a cancellation."""
+    r, c = requests.c, replays.c
+    run = case((r.clear_number == 0, r.run_id), else_=func.concat(r.run_id, "#", r.clear_number))
+    of_backfill = c.who.in_(select(run).where(r.pipeline == pipeline, r.kind == "backfill"))
+    shared = update(replays).where(c.pipeline == pipeline, among(c.txid, txids), of_backfill)
+    conn.execute(shared.values(who=who, reason=why))
 
 
 def with_other_release(conn: Connection, pipeline: str, txids: Sequence[int], errors: str) -> set[int]:

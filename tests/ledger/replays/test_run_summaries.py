@@ -170,3 +170,14 @@ def test_cancelling_a_backfill_spares_erasures(box):
     with box._ledger.begin() as conn:
         record_erasures.record(conn, "sales", 1, 1, [(0, 0)], *AUDIT)
     assert cancel_replays(box._ledger, runner.run) == [2]
+
+
+@pytest.mark.slow
+def test_cancelling_a_backfill_spares_the_replay_of_a_cleared_run(box):
+    for number in range(4):
+        box.commit([sale(number, on=1)])
+    runs = [row["run_id"] for row in box.query("select run_id from ratchet.transactions order by txid")]
+    runner = box.backfill(1)
+    assert box.runner(runs[0], clear=1).begin().how == "revised"
+    box.runner(runs[2], clear=1).begin()
+    assert cancel_replays(box._ledger, runner.run) == [2, 4]
