@@ -37,7 +37,8 @@ PIPELINE = Pipeline(
     ],
     on_bad_row="dead_letter",
     schedule="@monthly",
-    airflow={"is_paused_upon_creation": True},  # The demo unpauses it when the flights are in Kafka.
+    # The demo unpauses it when the flights are in Kafka.
+    airflow={"is_paused_upon_creation": True},  # pyright: ignore[reportArgumentType]: pydantic converts it
     keep_records="forever",
     event_time="time_hour",
     timezone="America/New_York",
