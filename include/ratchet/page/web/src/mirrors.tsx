@@ -1,5 +1,5 @@
 import type { Mirrors, SourceDifference } from "./api";
-import { Message, Table } from "./components";
+import { Table } from "./components";
 import { capitalize, counted } from "./format";
 import { type Query, useQuery } from "./hooks";
 
@@ -33,7 +33,7 @@ export function SourceDifferences({ name, query }: { name: string; query: Query<
           <tr key={index}>
             <th scope="row">{each.sink}<small>{labelOf(each)}</small></th>
             <td className="text">{capitalize(each.problem)}.<small>Topic {each.topic}</small></td>
-            <td className="text"><Message text={each.remedy} /></td>
+            <td className="text">{each.remedy.split("`").map((part, n) => (n % 2 ? <code key={n}>{part}</code> : part))}</td>
           </tr>
         ))}
       </Table>
