@@ -15,7 +15,7 @@ def test_collision_between_slices_or_partitions(rig, partition):
     topic = rig.topic(2)
     source = Topic(topic, key="at timestamp(nanos)", value=Json("v int"))
     sinks = [Upsert("ticks", key="at timestamp", columns="v int", order="v")]
-    spec = Pipeline(name="ticks", source=source, sinks=sinks, slice_records=1)
+    spec = Pipeline(name="ticks", source=source, sinks=sinks, max_records=10, slice_records=1)
     migrate(rig.ledger.url, [spec])
 
     def send(nanos, v, partition=0):

@@ -83,6 +83,15 @@ def reported():
     return sorted((each["topic"].rpartition(".")[2], each["cause"]) for each in status["source_differences"])
 
 
+def signal_settings(rig, signals):
+    return {
+        "signal.enabled.channels": "kafka",
+        "signal.kafka.topic": signals,
+        "signal.kafka.bootstrap.servers": rig.kafka["bootstrap.servers"],
+        "signal.poll.interval.ms": "200",
+    }
+
+
 def normalized(rows):
     """MariaDB's client returns text, and a mirror's decimals can have more digits than the source's."""
     return [[Decimal(str(cell)) if re.fullmatch(r"[\d.]+", str(cell)) else cell for cell in row] for row in rows]
@@ -102,10 +111,7 @@ def test_printed_remedies_restore_equal_tables(
     topics = {name: f"{prefix}.{schema}.{name}" for name in tables}
     settings = {
         "skipped.operations": "none",
-        "signal.enabled.channels": "kafka",
-        "signal.kafka.topic": signals,
-        "signal.kafka.bootstrap.servers": rig.kafka["bootstrap.servers"],
-        "signal.poll.interval.ms": "200",
+        **signal_settings(rig, signals),
         "topic.creation.default.partitions": str(partitions),
     }
     options, expected_events = [], 0
@@ -171,6 +177,7 @@ def test_printed_remedies_restore_equal_tables(
         # MariaDB logs whole rows.
         differing = [name for name, each in tables.items() if each.cause and (is_postgres or name != "large")]
         assert reported() == sorted((name, tables[name].cause) for name in differing)
+        assert ratchet("verify", "shop").count(" FROM SOURCE: ") == len(differing)
 
         spec = sys.modules[f"{os.environ['RATCHET_PIPELINES']}.shop"].PIPELINE = remedies.spec
         assert remedies.migrate
@@ -197,7 +204,14 @@ def test_printed_remedies_restore_equal_tables(
             return output
 
         (replay,) = re.findall(r"`ratchet (replay shop --stale.*?)`", assert_equal_tables())
-        ratchet(*release.replace("…", "widened").split())
+        (obsolete,) = re.findall(r"`ratchet (release shop --from.*?)`", ratchet("status", "shop"))
+        ratchet(*obsolete.replace("…", "reloaded").split())
+        drain(rig, spec)
+        # An update that lacks a value can never be loaded.
+        remaining = query(rig.ledger.url, "select error ~ 'does not have values' from ratchet.dead_letters")
+        assert remaining == [(True,)] * is_postgres
+        if remaining:
+            ratchet(*release.replace("…", "widened").split())
         drain(rig, spec)
         assert_equal_tables()
         ratchet(*replay.replace("…", "changed").split())

@@ -78,7 +78,8 @@ def partition_notes(drafts: Sequence[Draft]) -> Iterator[str]:
             yield (
                 f"Topics {', '.join(topics)} get separate tables, but may be partitions of one PostgreSQL table. For "
                 "one topic and table, set the connector's publish.via.partition.root=true, or "
-                "publish_via_partition_root on an existing publication, and snapshot the parent table."
+                "publish_via_partition_root on an existing publication, and snapshot the parent table. Then leave "
+                "these topics out of the pattern, because they get no further changes."
             )
 
 
