@@ -12,7 +12,7 @@ from ratchet.page.app import make
 from ratchet.page.assets import FILES
 
 ROUTES = [route for route in make().routes if getattr(route, "path", None) not in FILES]
-OF_NO_PIPELINE = {"/api/pipelines", "/api/lag", "/api/openapi.json"}
+OF_NO_PIPELINE = {"/api/pipelines", "/api/lag", "/api/source-differences", "/api/openapi.json"}
 """What these give is cut to what the user may read."""
 
 
