@@ -67,10 +67,12 @@ class Deployment(Line):
         stopped = Event()
 
         def feed():
+            last = None
             while not stopped.wait(seconds):
                 self.produce([datetime.now(UTC)] * records)
-                if self.spec.runs is None:
-                    self.trigger()
+                # On a slow machine, runs at a fixed rate would pile up and take all of the processors.
+                if self.spec.runs is None and (last is None or self.run(last)["end_date"]):
+                    last = self.trigger()
 
         with ThreadPoolExecutor(1) as pool:
             feeding = pool.submit(feed)
