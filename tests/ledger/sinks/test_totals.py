@@ -290,7 +290,7 @@ def test_recompute_with_removed_totals(sandbox):
     box = sandbox(spec(totals(), on_bad_row="dead_letter"))
     box.commit([sale("a", Random(1).randbytes(5000).hex(), 1), sale("b", "x", 2)])
     box.commit([sale("c", "x", 3), "bad"])
-    assert astuple(recomputed(box))[1:] == (2, (), ())
+    assert astuple(recomputed(box))[1:] == (2, (), (), ())
     box.deploy(spec(on_bad_row="dead_letter"))
     check = recomputed(box)
     assert (check.checked, check.faults) == (1, ())
@@ -300,7 +300,7 @@ def test_recompute_with_removed_totals(sandbox):
     assert fault.startswith("transaction 2: sales")
     for txid in (1, 2):
         box.replay(txid)
-    assert astuple(recomputed(box))[1:] == (2, (), ())
+    assert astuple(recomputed(box))[1:] == (2, (), (), ())
 
 
 @pytest.mark.parametrize("order", [1, -1])
@@ -312,7 +312,7 @@ def test_recompute_with_added_or_removed_sum(sandbox, order):
     box.query("alter table totals drop if exists fee_sum, drop if exists _fee_n")
     box.query("alter table copied drop if exists fee_sum")
     box.deploy(spec(new))
-    assert astuple(recomputed(box))[1:] == (1, (), ())
+    assert astuple(recomputed(box))[1:] == (1, (), (), ())
     box.replay(1, [sale("a", "x", 2)])
     assert rows(box, "copied") == [("x", 2, 1)]
 
@@ -350,7 +350,7 @@ def test_recomputed_totals_are_reported_until_each_destination_has_them(sandbox,
         attach(box._ledger, box.spec, second, How.ON, "a test", "me", box._open)
         assert reported() == [second] and rows(box, "copied") == [("x", 1, 1)]
         rebuilt, stale = tally(box._ledger, box.spec, box._open, contents=True)
-        assert astuple(rebuilt)[1:] == (1, (), ()) and stale.unchecked
+        assert astuple(rebuilt)[1:] == (1, (), (), ()) and stale.unchecked
     box.replay(1)
     assert reported() == [] and rows(box, "second", "fee_sum") == [(Decimal("0.5"),)]
 
