@@ -98,17 +98,24 @@ class Deployment(Line):
     def midnight(self, day):
         return datetime.combine(day, time(0), self.zone)
 
-    def check_day(self, day, factor, ended):
-        """Assert that a day's rows have the factor, and had it when its run ended."""
+    def check_day(self, day, factor, ended, since=None):
+        """Assert that a day's rows have the factor, and had it when its run ended.
+
+        With `since`, the first replay that began after that time counts, and other runs may repeat it.
+        """
         ids = [n for n, each in enumerate(self.history) if each == day]
         assert ids
         for table in ("rows", "copy") if self.spec.sinks[0].destinations else ("rows",):
             assert [row for row in self.values(table) if row[0] in ids] == [(n, (n + 1) * factor) for n in ids], day
         txids = f"select _txid from {self.name}_rows where id = any(%s)"
-        query = f"select max(committed_at) from ratchet.transactions where pipeline = %s and txid in ({txids})"
-        assert self.query(query, self.name, ids)[0].max < datetime.fromisoformat(ended)
+        query = (
+            "select txid, min(committed_at) filter (where opened_at > %s) as first, max(committed_at) as last "
+            f"from ratchet.transactions where pipeline = %s and txid in ({txids}) group by txid"
+        )
+        for row in self.query(query, since, self.name, ids):
+            assert (row.first if since else row.last) < datetime.fromisoformat(ended), (day, ended, row)
 
-    def watch_backfill(self, days, factor, state="success"):
+    def watch_backfill(self, days, factor, state="success", since=None):
         """Check each day as soon as its run is green, and return the runs by day."""
         green = {}
 
@@ -118,7 +125,7 @@ class Deployment(Line):
                 day = datetime.fromisoformat(run["logical_date"]).astimezone(self.zone).date()
                 if day in days and day not in green:
                     assert run["state"] == state, run["note"] or self.last_log(run["dag_run_id"], "begin")[-3000:]
-                    self.check_day(day, factor, run["end_date"])
+                    self.check_day(day, factor, run["end_date"], since)
                     green[day] = run
             return len(green) == len(days)
 

@@ -59,10 +59,11 @@ def test_scheduler_kill(deployed, servers):
     pipeline = deployed("interval")
     before = pipeline.replay_counts()
     pipeline.multiply(6)
+    since = datetime.now(UTC)
     pipeline.start_backfill(pipeline.midnight(DAYS[0]), pipeline.midnight(DAYS[-1]), reprocess="completed", active=10)
     until("a replay is running", pipeline.unfinished)
     kill(servers, "scheduler")
-    pipeline.watch_backfill(DAYS, 6)
+    pipeline.watch_backfill(DAYS, 6, since=since)
     # A retried begin no longer knows when the Backfill was created, so it can repeat a replay.
     assert set(pipeline.replay_counts() - before) == set(range(1, pipeline.head() + 1))
 
