@@ -59,7 +59,13 @@ def check(conn: Connection, spec: Pipeline, line: Line, row: Transaction, sink: 
         if sign.kind is Kind.KEY_COLLISION
     )
     if pair := next(chain(within_tasks, _between_tasks(conn, line, row, sink)), None):
-        raise Refused(_describe(spec, line, source, sink, pair))
+        message = _describe(spec, line, source, sink, pair)
+        if row.releases is not None:
+            message += (
+                " A release reads only dead letters. If the first key was deleted in between, keep the type and run "
+                f"`ratchet replay {spec.name} --from {row.txid} --reason …`, which starts once the release is given up."
+            )
+        raise Refused(message)
 
 
 def _between_tasks(conn: Connection, line: Line, row: Transaction, sink: Upsert) -> Iterator[_Pair]:

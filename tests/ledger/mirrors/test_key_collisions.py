@@ -134,3 +134,15 @@ def test_dead_letter_cannot_be_merged_later(sandbox, revise):
     with pytest.raises(Refused, match="offset 0 of t-0 and offset 2 of t-0"):
         revise(box, 1)
     assert values(box) == [2, 5]
+
+
+@pytest.mark.slow
+def test_release_across_a_deletion_recommends_a_replay(sandbox):
+    box = sandbox(pipeline())
+    box.commit([event(100, 2**40), event(100, op="d"), event(200, 2**41)])
+    box.deploy(pipeline(value="bigint"))
+    for revise in [box.release, *[box.replay] * (box.spec.max_failures - 1)]:
+        with pytest.raises(Refused, match=r"was deleted in between, .*`ratchet replay t --from 1 "):
+            revise(1)
+    box.commit()
+    assert values(box) == [2**41] and box.verify() == []
