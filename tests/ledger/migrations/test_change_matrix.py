@@ -16,6 +16,7 @@ from ratchet import Pipeline
 from ratchet.errors import NotMigrated, SpecError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
+from ratchet.operate import gaps
 from ratchet.operate.migrate import differences, migrate
 from ratchet.protocol.begin import begin
 
@@ -98,6 +99,9 @@ def change_to(line: Grown, *changes: Change) -> None:
         with pytest.raises(NotMigrated, match="no transaction was started. Run `ratchet migrate`"):
             begin(line.ledger, spec, Run("dag", "early"), line.log.offsets, always_active)
     line.migrated(spec)
+    if NAMED["sink added: upsert"] in changes:
+        # Its order column lets the rows of merged transactions win, so replays wait until their loss is accepted.
+        gaps.accept(line.ledger, spec, "last", "history is not needed", "me")
     line.is_right()
     line.go_on(before)
 
