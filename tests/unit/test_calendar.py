@@ -85,3 +85,17 @@ def test_warning_for_local_periods_with_utc_totals(day):
 
     advice = "from_utc_timestamp(paid_at, 'Europe/Berlin')"
     assert advice in warnings("paid_at")[0] and warnings(advice) == []
+    for zone in ("America/New_York", "Africa/Lagos", "+01:00", "UTC"):
+        for time in (f"from_utc_timestamp(paid_at, '{zone}')", f"convert_timezone('UTC', '{zone}', paid_at)"):
+            (warning,) = warnings(time)
+            assert f"dates in {zone}," in warning and advice in warning
+    assert advice in warnings("to_utc_timestamp(paid_at, 'Europe/Berlin')")[0]
+    for zone in ("'Europe/Paris'", "shop_zone", "'ECT'", "''", "'Europe'", "coalesce(shop_zone, 'UTC')"):
+        assert warnings(f"from_utc_timestamp(paid_at, {zone})") == []
+
+
+def test_warning_for_utc_periods_with_local_totals():
+    (warning,) = warnings_of(DAILY.model_copy(update={"timezone": "UTC"}))
+    assert "dates in Europe/Berlin, but periods close in UTC" in warning and 'timezone="Europe/Berlin"' in warning
+    close = DAILY.close.model_copy(update={"timezone": "Europe/Berlin"})
+    assert not list(warnings_of(DAILY.model_copy(update={"timezone": "UTC", "close": close})))

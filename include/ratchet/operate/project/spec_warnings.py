@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from datetime import datetime, timedelta
-from zoneinfo import ZoneInfo
+from datetime import timedelta
 
 from ratchet.destinations.kafka.config import KafkaTopicConfig
 from ratchet.formats.debezium import Debezium
+from ratchet.operate.project.date_zones import date_zone, zones_differ
 from ratchet.sinks.accumulate import Accumulate
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.upsert import Upsert
@@ -63,41 +63,37 @@ def _duplicate_warnings(spec: Pipeline) -> Iterator[str]:
                 )
 
 
-def _differs_from_utc(timezone: str) -> bool:
-    now = datetime.now(ZoneInfo(timezone))
-    return any(now.replace(month=month, day=1).utcoffset() for month in (1, 7))
-
-
 def _period_warnings(spec: Pipeline) -> Iterator[str]:
     if not spec.close:
         return
     calendar = spec.close.calendar(spec.timezone)
-    if spec.close.timezone is None and calendar.timezone != spec.timezone and _differs_from_utc(spec.timezone):
+    if spec.close.timezone is None and calendar.timezone != spec.timezone and zones_differ(spec.timezone, "UTC"):
         yield (
             f"{spec.name}: periods are aligned with midnight UTC, not with midnight in {spec.timezone}. In Periods, "
             f'set every="day" to close local days, timezone="{spec.timezone}" to keep their length, or '
             'timezone="UTC" to keep them as they are. Closed periods stay closed.'
         )
-    if calendar.every.isdigit() or not _differs_from_utc(calendar.timezone):
+    if calendar.every.isdigit():
         return
     for sink in (sink for sink in spec.sinks if isinstance(sink, Accumulate)):
         statement = _statement(spec, sink.of or sink.name)
         expressions = [_expression(statement, key.name.lower()) for key in sink.key_columns]
         times = [each for each in expressions if spec.close.column.lower() in _names(each)]
-        if times and all(map(_is_utc_date, times)):
-            yield (
-                f"{spec.name}: sink {sink.name!r} is grouped by UTC dates, but periods close in {calendar.timezone}, "
-                f"so its totals can change after their period has closed. Group by from_utc_timestamp("
-                f"{spec.close.column}, '{calendar.timezone}') in place of {spec.close.column} and replay the loaded "
-                'transactions, or set timezone="UTC" in Periods.'
-            )
+        zones = list(map(date_zone, times))
+        if zones and all(zone and zones_differ(zone, calendar.timezone) for zone in zones):
+            yield _describe_zones(spec.name, sink.name, spec.close.column, calendar.timezone, times[0])
 
 
-def _is_utc_date(expression: Iterable[Token]) -> bool:
-    """Whether an expression truncates a timestamp to a date in Spark's session time zone."""
-    words = {token.text.strip("'\"").lower() for token in expression}
-    is_date = not words.isdisjoint({"date", "to_date", "trunc", "day", "week", "month", "yyyy-mm-dd", "yyyy-mm"})
-    return is_date and words.isdisjoint({"from_utc_timestamp", "convert_timezone", "interval"})
+def _describe_zones(pipeline: str, sink: str, column: str, timezone: str, expression: list[Token]) -> str:
+    zone = date_zone(expression) or ""
+    is_reversed = "to_utc_timestamp" in _names(expression)
+    dates = "dates from to_utc_timestamp" if is_reversed else f"dates in {zone}"
+    alternative = "" if is_reversed or zone.startswith(("+", "-")) else f', or set timezone="{zone}" in Periods'
+    return (
+        f"{pipeline}: sink {sink!r} is grouped by {dates}, but periods close in {timezone}, so its totals can change "
+        f"after their period has closed. Take the date of from_utc_timestamp({column}, '{timezone}') and replay the "
+        f"loaded transactions{alternative}."
+    )
 
 
 def _grouping_warnings(spec: Pipeline) -> Iterator[str]:
