@@ -221,7 +221,7 @@ class Grown:
 
     def is_right(self) -> None:
         """All is verified, and readers see what they must, also of sinks that the spec has no more."""
-        assert self.faults() == []
+        assert self.faults() == [], self.faults()
         for sink in (*self.spec.sinks, *self.dropped.values()):
             assert self.shown(sink) == self.wanted(sink), sink.name
 

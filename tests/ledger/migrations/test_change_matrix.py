@@ -19,6 +19,7 @@ from ratchet.ledger.work import Run
 from ratchet.operate import gaps
 from ratchet.operate.migrate import differences, migrate
 from ratchet.protocol.begin import begin
+from ratchet.sinks.keyed import Keyed
 
 from ..changes import CHANGES, Change
 from ..grown import GROWN, Grown, grow
@@ -87,6 +88,14 @@ def grown(postgres, histories) -> Iterator[Callable[..., Grown]]:
             admin.execute(sql.SQL("drop database {} with (force)").format(sql.Identifier(name)))
 
 
+def deploy(line: Grown, spec: Pipeline) -> None:
+    """Migrate, and accept that new keyed sinks lack the merged history, which replays and `verify` require."""
+    added = {sink.name for sink in spec.sinks if isinstance(sink, Keyed)} - {sink.name for sink in line.spec.sinks}
+    line.migrated(spec)
+    for name in added:
+        gaps.accept(line.ledger, spec, name, "history is not needed", "me")
+
+
 def change_to(line: Grown, *changes: Change) -> None:
     """Carry changes out: a begin of the new spec says so where nobody has migrated, and nothing is begun."""
     before, spec = line.spec, line.spec
@@ -98,10 +107,7 @@ def change_to(line: Grown, *changes: Change) -> None:
     if not all(change.begins for change in changes):
         with pytest.raises(NotMigrated, match="no transaction was started. Run `ratchet migrate`"):
             begin(line.ledger, spec, Run("dag", "early"), line.log.offsets, always_active)
-    line.migrated(spec)
-    if NAMED["sink added: upsert"] in changes:
-        # Its order column lets the rows of merged transactions win, so replays wait until their loss is accepted.
-        gaps.accept(line.ledger, spec, "last", "history is not needed", "me")
+    deploy(line, spec)
     line.is_right()
     line.go_on(before)
 
@@ -197,7 +203,7 @@ def test_every_pair_of_changes_to_one_sink(grown, first, second):
     line = grown(first.spec, first)
     before, spec = line.spec, second.of(line.spec)
     try:
-        line.migrated(spec)
+        deploy(line, spec)
     except NotMigrated as refused:
         # Said of what the first has left, where not of the second itself.
         assert second.refused or any(said in str(refused) for said in LEFT), refused
