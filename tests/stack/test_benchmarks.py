@@ -13,7 +13,7 @@ from benchmarks.end_to_end.workloads import WORKLOADS
 from benchmarks.works import WORKS
 from ratchet.dev.stack import CHECKOUT
 
-SECONDS = 900
+SECONDS = 1800
 """Beside other tests, each takes several times as long as alone."""
 pytestmark = pytest.mark.timeout(SECONDS + 60)
 
