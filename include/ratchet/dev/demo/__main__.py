@@ -235,7 +235,7 @@ def main() -> int:
             demos[0].prepare()
 
         def meanwhile(stack: Stack) -> None:
-            say("warming up Spark")
+            say("warming up Spark; on a busy machine this takes a few minutes")
             demos[0].warm(stack.spark)
 
         with Stack(
