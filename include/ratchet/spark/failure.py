@@ -141,8 +141,8 @@ def quiet(private: bool) -> Iterator[None]:
     got too, unless nobody has asked for that; setting up logging, as Airflow does, asks for it by accident.
     """
     asked = "SPARK_CONNECT_LOG_LEVEL" in os.environ and not private
-    silent = {"SQLQueryContextLogger": private, "DataFrameQueryContextLogger": private, CONNECT_LOGGER: not asked}
-    loggers = [PySparkLogger.getLogger(name) for name, whether in silent.items() if whether]
+    silent = () if asked else ("SQLQueryContextLogger", "DataFrameQueryContextLogger", CONNECT_LOGGER)
+    loggers = [PySparkLogger.getLogger(name) for name in silent]
     before = [logger.disabled for logger in loggers]
     for logger in loggers:
         logger.disabled = True
