@@ -195,6 +195,17 @@ def test_damage_is_reported_and_recomputed(sandbox):
 
 
 @slow
+def test_unmigrated_pipeline_names_a_missing_table(sandbox):
+    box = sandbox(spec(totals()))
+    drop(box._ledger, box.spec.name, "a test", "me")
+    with pytest.raises(NotMigrated, match=r"sales.* does not exist.* trigger the DAG"):
+        box.commit([sale("a", "x", 1)])
+    box.deploy(box.spec)
+    box.commit()
+    assert rows(box) == [("x", 1, 1)]
+
+
+@slow
 @pytest.mark.parametrize("adds", [True, False])
 @pytest.mark.parametrize("replays", [True, False])
 def test_outdated_spec_cannot_commit(sandbox, monkeypatch, adds, replays):

@@ -25,7 +25,8 @@ def probe(conn: Connection, spec: Pipeline) -> None:
     if problem:
         raise NotMigrated(
             f"{clause(problem)}; no transaction was started. Run `ratchet migrate`, which creates missing objects and "
-            "reports any other required changes. If it was already run for a newer spec, deploy that spec."
+            "reports any other required changes. If it was already run for a newer spec, deploy that spec. Then "
+            "trigger the DAG, or wait for its next run."
         )
     for sink in all_sinks_of(spec):
         for table in (*sink.tables, *([sink.target] if sink.is_view else [])):
@@ -56,7 +57,8 @@ def find_mismatch(conn: Connection, spec: Pipeline) -> str | None:
         pending = renames.find_pending(sink, rules.get(sink.table))
         if pending:
             return f"sink {sink.name!r}: {pending}"
-    difference = merge_rules.find_difference(conn, spec)
+    # Without any rules, the pipeline has never been migrated, which the checks below explain better.
+    difference = merge_rules.find_difference(conn, spec) if rules else None
     if difference:
         return difference
     needed = {sink.name: (*sink.tables, *([sink.target] if sink.is_view else [])) for sink in sinks}
