@@ -13,6 +13,7 @@ import pytest
 
 from ratchet.dev.stack import CHECKOUT
 from tests.environments import find_python
+from tests.ledger.guides.example import blocks_of
 from tests.until import until
 
 from .installation import Shell, build_wheel, code_blocks, run
@@ -31,10 +32,10 @@ KILLED = "It had written 27,004 flights of transaction 1; readers saw 0."
 
 
 @contextmanager
-def demo_until(shell, text):
+def demo_until(shell, text, command=("demo",)):
     """Yield the demo's output up to a line with `text`, and then stop the demo as Ctrl-C does."""
     options = {"cwd": shell.directory, "env": shell.env | {"CI": ""}, "text": True}
-    with subprocess.Popen([shell.venv / "bin/ratchet", "demo"], stdout=subprocess.PIPE, **options) as demo:
+    with subprocess.Popen([shell.venv / "bin/ratchet", *command], stdout=subprocess.PIPE, **options) as demo:
         try:
             output = ""
             while text not in output and "press Ctrl-C" not in output and (line := demo.stdout.readline()):
@@ -97,6 +98,20 @@ def test_the_demo_runs_in_an_empty_directory(scratch, wheel):
         shell.run(*code_blocks("../README.md", "## The demo"))
         url = re.search(r"Airflow: (\S+)", output)[1] + "/api/v2/dags/flights/dagRuns?state=success"
         until("April is backfilled", lambda: "backfill__2013-04-01" in httpx.get(url, timeout=60).text)
+
+
+@pytest.mark.all
+@pytest.mark.timeout(900)
+def test_stack_in_an_empty_directory_shows_a_spec_from_a_guide(scratch, wheel):
+    shell = Shell.create(scratch / "wheel-stack", CHECKOUT / "requirements.txt")
+    shell.env["SOURCE"] = str(wheel)
+    shell.run('pip install "${SOURCE}[demo]"')
+    with demo_until(shell, "Airflow: ", ("stack", "up")) as output:
+        spec = blocks_of("periods.md")[0]
+        (shell.directory / spec.title).write_text(spec.text)
+        assert "warning" not in shell.run("ratchet validate 2>&1; ratchet migrate")
+        url = re.search(r"Airflow: (\S+)", output)[1] + "/api/v2/dags/payments"
+        until("Airflow shows the DAG", lambda: httpx.get(url, timeout=60).is_success)
 
 
 @pytest.mark.all

@@ -1,12 +1,15 @@
 """`ratchet validate` reports every error on its own line."""
 
+import re
+import runpy
 import sys
 
 import pytest
 
 from ratchet import cli
 from ratchet.dev.stack import CHECKOUT
-from ratchet.operate.project.layout import Layout
+from ratchet.operate.project import scaffold
+from ratchet.operate.project.layout import Layout, starter_files
 
 from . import test_project
 from .test_project import spec
@@ -64,3 +67,22 @@ def test_the_checkout_is_its_own_project(write, monkeypatch):
     sys.path.append(str(CHECKOUT / "include"))
     monkeypatch.chdir(CHECKOUT)
     assert Layout.current().specs == CHECKOUT / "include/pipelines"
+
+
+def test_missing_dag_file_is_reported_with_its_contents(write, tmp_path, capsys):
+    write({"dags/ratchet_pipelines/orders.py": spec("orders"), "dags/nightly.py": ""})
+    assert starter_files(tmp_path / "dags") == {}
+    cli.validate()
+    name, *lines = re.search(r"Add (\S+) there, .* `(.*)` and `(.*)`", capsys.readouterr().err).groups()
+    write({f"dags/{name}": "\n".join(lines)})
+    cli.validate()
+    assert capsys.readouterr().err == "" and runpy.run_path(f"dags/{name}")["orders"].dag_id == "orders"
+
+
+@pytest.mark.parametrize("files", [{}, {"dags/ratchet_pipelines/early.py": spec("early")}])
+def test_starter_files_create_the_dags_of_later_specs(write, tmp_path, files):
+    write(files)
+    scaffold.write(starter_files(tmp_path / "dags"))
+    write({"dags/ratchet_pipelines/orders.py": spec("orders")})
+    assert runpy.run_path("dags/ratchet_dags.py")["orders"].dag_id == "orders"
+    assert starter_files(tmp_path / "dags") == {}

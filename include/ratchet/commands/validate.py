@@ -12,6 +12,7 @@ from ratchet.commands.output import print_lines
 from ratchet.errors import RatchetError, SettingsError, SpecError
 from ratchet.extras import check_spec
 from ratchet.operate.project.duration_warnings import duration_warnings
+from ratchet.operate.project.layout import describe_missing_dag_file
 from ratchet.operate.project.replay_limits import replay_warnings
 from ratchet.operate.project.spec_warnings import changelog_warnings, warnings_of
 from ratchet.operate.user_code import user_code_checks
@@ -52,6 +53,8 @@ def validate_specs() -> None:
     if errors:
         print_lines((Text.assemble((f"error {each.code}:", "red"), f" {each}") for each in errors[:-1]), err=True)
         raise errors[-1]
+    if warning := describe_missing_dag_file():
+        typer.echo(f"warning: {warning}", err=True)
 
 
 def _code_errors(spec: Pipeline) -> Iterator[RatchetError]:

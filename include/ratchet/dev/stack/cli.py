@@ -20,10 +20,15 @@ def stack_up() -> None:
     from ratchet.dev.stack.airflow import BUSY_MACHINE
     from ratchet.dev.stack.jars import fetch
     from ratchet.extras import require
+    from ratchet.operate.project.layout import starter_files
+    from ratchet.operate.project.scaffold import write
 
     require("demo", "`ratchet stack up`")
     fetch(CHECKOUT, ["spark", "broker"], typer.echo)
     (CHECKOUT / "dags").mkdir(exist_ok=True)
+    write(files := starter_files(CHECKOUT / "dags"))
+    for path in files:
+        typer.echo(f"wrote {path}")
     # `ratchet stack down` sends SIGTERM: end as with Ctrl-C, also while the servers are starting.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     console = Console()

@@ -12,11 +12,12 @@ from ratchet.spec.loading import read_specs
 
 TRANSFORMS = "ratchet_jobs"
 DAG_FILE = "ratchet_dags.py"
-_DAG_SOURCE = '''"""Creates an Airflow DAG for each ratchet pipeline, and the maintenance DAG."""
+_IMPORT, _CALL = "from ratchet.airflow.dags import create_dags", "globals().update(create_dags())"
+_DAG_SOURCE = f'''"""Creates an Airflow DAG for each ratchet pipeline, and the maintenance DAG."""
 
-from ratchet.airflow.dags import create_dags
+{_IMPORT}
 
-globals().update(create_dags())
+{_CALL}
 '''
 
 
@@ -69,6 +70,25 @@ class Layout:
         if self.dags is not None and not _has_dag_file(self.dags):
             files[self.dags / DAG_FILE] = _DAG_SOURCE
         return files
+
+
+def describe_missing_dag_file() -> str | None:
+    """Return a warning if the specs are in the DAGs folder, but no file there creates their DAGs."""
+    dags = project.dags_folder().resolve()
+    has_specs = any(folder.resolve().is_relative_to(dags) for folder in project.folders_of(project.spec_package()))
+    if not has_specs or _has_dag_file(dags):
+        return None
+    return (
+        f"no file in {dags} creates the DAGs of these pipelines, so Airflow may not show them. "
+        f"Add {DAG_FILE} there, with the two lines `{_IMPORT}` and `{_CALL}`."
+    )
+
+
+def starter_files(dags: Path) -> dict[Path, str]:
+    """Return the files that a new project needs, or none if its DAGs folder already has other code."""
+    layout = Layout.in_folder(dags)
+    is_new = all({layout.specs, layout.transforms} & {*path.parents} for path in dags.rglob("*.py"))
+    return layout.missing_files(with_transforms=False) if is_new and project.spec_package() == project.SPECS else {}
 
 
 def _has_dag_file(dags: Path) -> bool:
