@@ -90,6 +90,8 @@ def test_warning_for_local_periods_with_utc_totals(day):
             (warning,) = warnings(time)
             assert f"dates in {zone}," in warning and advice in warning
     assert advice in warnings("to_utc_timestamp(paid_at, 'Europe/Berlin')")[0]
+    assert "dates in UTC" in warnings("from_utc_timestamp(date_trunc('day', paid_at), 'Europe/Berlin')")[0]
+    assert warnings(f"convert_timezone('Europe/Berlin', 'UTC', date_trunc('day', {advice}))") == []
     for zone in ("'Europe/Paris'", "shop_zone", "'ECT'", "''", "'Europe'", "coalesce(shop_zone, 'UTC')"):
         assert warnings(f"from_utc_timestamp(paid_at, {zone})") == []
 

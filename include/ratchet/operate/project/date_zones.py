@@ -11,18 +11,21 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from ratchet.spec.tokens import Token
 
 _DATE_WORDS = {"date", "to_date", "trunc", "day", "week", "month", "yyyy-mm-dd", "yyyy-mm"}
-_TARGET_ARGUMENT = {"FROM_UTC_TIMESTAMP": -1, "CONVERT_TIMEZONE": -2}
+_CONVERSIONS = {"FROM_UTC_TIMESTAMP": (0, -1), "CONVERT_TIMEZONE": (-1, -2)}
+"""The positions of each function's timestamp and target zone."""
 
 
 def date_zone(expression: Sequence[Token]) -> str | None:
     """Return the zone as it is written, or None if the expression is not a date or its zone is computed."""
-    words = {token.text.strip("'\"").lower() for token in expression}
-    if words.isdisjoint(_DATE_WORDS) or "interval" in words:
+    if not _truncates(expression) or any(token.keyword == "INTERVAL" for token in expression):
         return None
     for index, token in enumerate(expression):
-        if token.keyword in _TARGET_ARGUMENT:
-            arguments = _arguments(expression[index + 2 :], token.depth + 1)
-            target = arguments[_TARGET_ARGUMENT[token.keyword]] if len(arguments) > 1 else []
+        arguments = _arguments(expression[index + 2 :], token.depth + 1) if token.keyword in _CONVERSIONS else []
+        if len(arguments) > 1:
+            time, target = (arguments[position] for position in _CONVERSIONS[token.keyword])
+            if len(time) > 1 and _truncates(time):
+                # Converting a day's start moves no record to another day.
+                return date_zone(time)
             return target[0].text[1:-1] if [each.kind for each in target] == ["string"] else None
     return "UTC"
 
@@ -32,6 +35,10 @@ def zones_differ(first: str, second: str) -> bool:
     one, other, now = _parse(first), _parse(second), datetime.now(UTC)
     days = (now + timedelta(days=number) for number in range(366))
     return bool(one and other) and any(d.astimezone(one).utcoffset() != d.astimezone(other).utcoffset() for d in days)
+
+
+def _truncates(expression: Sequence[Token]) -> bool:
+    return any(token.text.strip("'\"").lower() in _DATE_WORDS for token in expression)
 
 
 def _arguments(tokens: Sequence[Token], depth: int) -> list[list[Token]]:
