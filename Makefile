@@ -82,7 +82,7 @@ test-newest: install  ## run the Spark and acceptance tests on the newest suppor
 	@$(PY) -m tests.newest $(PARALLEL) --quick
 
 test-oldest: install  ## run the ledger and acceptance tests on the oldest supported Airflow, Spark, SQLAlchemy and PostgreSQL
-	@$(PY) -m tests.oldest
+	@$(PY) -m tests.oldest $(PARALLEL)
 
 test-unit: install  ## run the unit tests, which need no servers
 	@$(PY) -m pytest tests/unit $(PARALLEL)

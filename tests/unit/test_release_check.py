@@ -94,6 +94,13 @@ def test_result_of_a_changing_source_is_discarded(root):
     assert load(root) == {}
 
 
+def test_step_without_its_first_figure_fails(root):
+    figures = {"rows": r"(\d+) rows", "skipped": r"(\d+) skipped"}
+    steps = [step("a", "echo 7 rows", figures=figures), step("b", "echo 7 skipped", figures=figures)]
+    assert main(root, {"one": steps}, []) == 1
+    assert row(root, "one").startswith("**Failed** in step b |")
+
+
 def test_figures_and_coverage_combine_the_steps(root, monkeypatch):
     monkeypatch.setenv("POINT", "9")
     command = "echo 7 rows; echo 1,200$POINT rows; echo 'Never exercised: void; {}'"

@@ -62,10 +62,11 @@ def main() -> int:
     if struck < faults or committed < records:
         say(f"only {struck:,} faults and {committed:,} records were possible in time; ask for more parts")
         return 1
-    if not done.missing:
-        for why in done.short:
-            say(why)
-    return 1 if done.wrong or (done.short and not done.missing) else 0
+    # A selection of pipelines may have no destination.
+    shortfalls = done.short if not done.missing else [] if chosen else done.unchecked
+    for why in shortfalls:
+        say(why)
+    return 1 if done.wrong or shortfalls else 0
 
 
 if __name__ == "__main__":

@@ -194,9 +194,9 @@ class Report:
         ]
 
     @cached_property
-    def short(self) -> list[str]:
-        """Why the campaign shows less than it should, where nothing is wrong with the code."""
-        said = [f"{name} is missing" for name in self.missing]
+    def unchecked(self) -> list[str]:
+        """The comparisons that a finished part did not make."""
+        said = []
         for part in self.parts:
             compared = {one.pipeline for one in part.comparison}
             known = {one.name for one in part.pipelines} | {one.pipeline for one in part.commits}
@@ -207,6 +207,12 @@ class Report:
                 said.append(f"no snapshot was read in {part.name}")
             if not part.readings.offsets:
                 said.append(f"no offset that monitoring is told was read in {part.name}")
+        return said
+
+    @cached_property
+    def short(self) -> list[str]:
+        """Why the campaign shows less than it should, where nothing is wrong with the code."""
+        said = [f"{name} is missing" for name in self.missing] + self.unchecked
         said += [f"nothing to strike was ever found: {one.kind}" for one in self.recovery if not one.struck]
         said += [f"{one.what}: {_figure(one.reached)}, asked {_figure(one.least)}" for one in self.asked if not one.met]
         if "+" in self.commit:

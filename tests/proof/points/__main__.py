@@ -1,6 +1,6 @@
 """`make faults`: every point is derived, then killed before and after, and the pipelines have to finish by themselves.
 
-`SEED=7 PART=2/4 make faults` does one part of four; without PART all is one part. A part stops after a time limit
+`SEED=7 PART=2/4 make faults` does one part of four; without PART all is one part. A part stops after MINUTES
 and resumes when it is run again. `POINT="after commit: …"` kills at that one point alone.
 """
 
@@ -27,7 +27,7 @@ from .report import Report
 from .results import Result, Results
 
 STATE = CHECKOUT / ".state" / "points"
-SECONDS = 38 * 60
+SECONDS = float(os.environ.get("MINUTES") or 38) * 60
 """After these, no trial is begun; the time to derive the catalogue does not count."""
 
 

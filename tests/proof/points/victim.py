@@ -99,6 +99,8 @@ class Victim(Line):
         """What a person has `ratchet …` do, once; its exit status, negative where it was killed."""
         env = {**os.environ, **self._env, "RATCHET_LEDGER_URL": self._url}
         done = subprocess.run([sys.executable, "-m", "ratchet", *said], env=env, cwd=CHECKOUT, capture_output=True)
+        if done.returncode > 0:
+            print(f"{self.name}: `ratchet {said[0]}` was refused: {done.stderr.decode().strip()}", flush=True)
         return done.returncode
 
     def newest(self, state: str) -> Any:

@@ -12,7 +12,7 @@ class Step:
     command: str
     """A shell command. It gets $PY, $WORK (a folder for this source) and $HARNESS (a hash with tests/proof)."""
     figures: Mapping[str, str] = field(default_factory=dict)
-    """For each label, a pattern whose last match in the output captures a number."""
+    """For each label, a pattern whose last match in the output captures a number. The first must match."""
     is_final: bool = False
     """Whether it waits until the check's other steps have passed."""
 
@@ -49,14 +49,18 @@ CHECKS: Checks = {
         '"$PY" -m tests.operations --seeds $(seq {n} 4 300)',
         {"sequences": r"^(\d+) sequences,", "steps": r"sequences, ([\d,]+) steps"},
     ),
+    # Every further part would restart the servers for the steps of a first run, so this one resumes by point instead.
     "kill-points": _parts(
-        4, 'RATCHET_PROOF_KEY="$HARNESS" PART={n}/16 "$PY" -m tests.proof.points', {"points": r"(\d+) in this part"}
+        1,
+        'RATCHET_PROOF_KEY="$HARNESS" PART=1/4 MINUTES=240 "$PY" -m tests.proof.points',
+        {"points": r"(\d+) in this part"},
     ),
-    "planted": _parts(4, "PART={n}/4 make planted", {"bugs": r"(\d+) bugs in this part"}),
-    # Together they have the faults and records of one part of ten, which could not be resumed.
+    "planted": _parts(
+        1, "seq 2 | xargs -P 2 -I % env PART=%/2 make planted", {"bugs found": r"(\d+) of \d+ bugs were found"}
+    ),
     "campaign": _parts(
-        3,
-        "SEED={n} PART=1/30 MINUTES=10 make campaign",
+        1,
+        "PART=1/10 make campaign",
         {"faults": r"([\d,]+) faults, [\d,]+ records in", "records": r"([\d,]+) records in \d+ pipelines"},
     ),
 }

@@ -17,7 +17,9 @@ from .table import recorded
 
 STATE = ".state/release"
 MAX_FAILURES, SHUTDOWN_SECONDS = 20, 60
-_SELECTORS = "PART SEED POINT PLANT FAULTS RECORDS PIPELINES SPECULATION PYTEST_ADDOPTS MAKEFLAGS MAKELEVEL".split()
+_SELECTORS = (
+    "PART SEED POINT PLANT FAULTS RECORDS PIPELINES SPECULATION MINUTES PYTEST_ADDOPTS MAKEFLAGS MAKELEVEL".split()
+)
 """Inherited variables that would change what a step covers."""
 _FAILURE = re.compile(
     r"^(?:(?:FAILED|ERROR) tests/\S+|(?:MISSED|again:|Repeat it with:|not whole after|nobody was killed) .*)", re.M
@@ -60,6 +62,8 @@ def _run_step(root: Path, source: str, check: str, step: Step, failed_attempts: 
     output = log.read_text(errors="replace")
     matches = {label: re.findall(pattern, output, re.M) for label, pattern in step.figures.items()}
     failures = [] if passed else list(dict.fromkeys(_FAILURE.findall(output)))
+    if passed and matches and not next(iter(matches.values())):
+        passed, failures = False, [f"The output does not report the number of {next(iter(matches))}."]
     if len(failures) > MAX_FAILURES:
         failures[MAX_FAILURES:] = [f"and {len(failures) - MAX_FAILURES} more"]
     unexercised = re.search(r"^Never exercised: (.*)", output, re.M)
