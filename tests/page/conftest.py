@@ -13,7 +13,7 @@ import httpx
 import psycopg
 import pytest
 from kafka import KafkaProducer
-from playwright.sync_api import Browser, Page, sync_playwright
+from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from ratchet.dev.stack import CHECKOUT, Stack
 from ratchet.dev.stack.airflow import Airflow
@@ -158,6 +158,8 @@ def as_(airflow: Airflow, tokens: dict[str, str]) -> Iterator[As]:
 def browser() -> Iterator[Browser]:
     found = shutil.which("chromium")
     assert found, "test-all needs Chromium; Debian: apt-get install chromium"
+    # A replay preview waits for Kafka, which is unreachable for most of these pipelines.
+    expect.set_options(timeout=60_000)
     with sync_playwright() as started:
         made = started.chromium.launch(executable_path=found, args=["--no-sandbox", "--disable-quic"])
         yield made

@@ -217,7 +217,7 @@ def test_nobody_is_told_to_log_in(open_, browser: Browser, airflow, line):
 def test_airflows_ui_shows_it_beside_the_dags(open_, line, airflow):
     page = open_("/plugin/transactions")
     frame = page.frame_locator("iframe[src*=ratchet]")
-    expect(frame.get_by_role("link", name="line", exact=True)).to_be_visible(timeout=60_000)
+    expect(frame.get_by_role("link", name="line", exact=True)).to_be_visible()
     shot(page, "in-airflow")
     label = page.locator("a[href$='plugin/transactions']").get_by_text("Pipelines")
     assert label.evaluate("label => label.scrollWidth <= label.clientWidth")

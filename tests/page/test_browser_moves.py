@@ -150,14 +150,14 @@ def test_a_line_is_paused_and_resumed_by_its_buttons(open_, postgres):
         assert isinstance(commit(ledger, SPEC, second.claim), Waits)
         assert (status(ledger, "line").head, state(ledger, 2)) == (1, State.PREPARED)
         waits = page.get_by_role("region", name="In progress").get_by_role("row").filter(has_text="Prepared")
-        expect(waits).to_contain_text("Waiting for the pipeline to resume.", timeout=15_000)
+        expect(waits).to_contain_text("Waiting for the pipeline to resume.")
         expect(page.get_by_role("status").filter(has_text="by ada")).to_contain_text("the books are audited")
         dialog = make(page, "Resume", "Resume line", "they are right")
         assert status(ledger, "line").pause is None and state(ledger, 2) == State.PREPARED
         dialog.get_by_role("button", name="Close").click()
         expect(page.get_by_text("Paused after transaction 1")).to_have_count(0)
         assert isinstance(commit(ledger, SPEC, second.claim), Committed)
-        expect(page.get_by_text("Up to transaction 2", exact=True)).to_be_visible(timeout=15_000)
+        expect(page.get_by_text("Up to transaction 2", exact=True)).to_be_visible()
         is_whole(ledger, first, second)
         with ledger.snapshot() as conn:
             made = [(e.move, e.who, e.detail["why"]) for e in history.read(conn, "line") if e.who == "ada"]

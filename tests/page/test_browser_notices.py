@@ -26,7 +26,7 @@ def test_dead_letters_and_drift(open_, ledger, more, monkeypatch):
         box.commit([{"id": 1, "+str(6*7)+": 2}, *[b"bad"] * 731])
         page = settled(open_("/ratchet/#/"))
         row = page.get_by_role("row").filter(has_text="shop")
-        expect(row).to_contain_text("Has dead letters", timeout=60_000)
+        expect(row).to_contain_text("Has dead letters")
         assert axe_of(page) == 0
         shot(page, "dead-letters-in-list")
         row.get_by_role("link", name="731 unreleased").click()

@@ -32,7 +32,7 @@ def test_closed_and_stalled_periods(open_, ledger, more, monkeypatch):
         box.close_periods(datetime(2025, 3, 31, 4, tzinfo=UTC))
         page = settled(open_("/ratchet/#/"))
         row = page.get_by_role("row").filter(has_text="days")
-        expect(row).to_contain_text("Closing periods is overdue", timeout=60_000)
+        expect(row).to_contain_text("Closing periods is overdue")
         row.get_by_role("link", name="days").click()
         expect(page).to_have_title("days – Pipelines")
         expect(page.locator(".stats")).to_contain_text("Closed until2025-03-31 00:00Europe/Berlin")
@@ -41,4 +41,4 @@ def test_closed_and_stalled_periods(open_, ledger, more, monkeypatch):
         assert axe_of(page) == 0
         shot(page, "periods")
         box.close_periods(datetime.now(UTC))
-        expect(notice).to_be_hidden(timeout=15_000)
+        expect(notice).to_be_hidden()
