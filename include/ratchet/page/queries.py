@@ -108,7 +108,8 @@ def all_source_differences(request: Request, user: User, pipeline: str | None = 
     This is separate from the status because it can scan tables. `unknown` is as in the list of pipelines.
     """
     pipelines = pipeline_cache(request)
-    specs = [pipelines.spec(name) for name in sorted(readable(user, pipelines.specs())) if pipeline in (None, name)]
+    by_name = pipelines.specs()
+    specs = [by_name[name] for name in sorted(readable(user, by_name)) if pipeline in (None, name)]
     specs = [spec for spec in specs if any(mirrors_of(spec))]
     result: list[dict[str, object]] = []
     unknown: list[dict[str, object]] = []
