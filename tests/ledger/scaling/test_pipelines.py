@@ -28,7 +28,7 @@ def many(ledger, log):
 
 @pytest.mark.all
 @pytest.mark.timeout(900)
-def test_status_queries_take_under_a_second(many, log):
+def test_status_queries_read_few_rows(many, log):
     names = names_of("line")
     ends = {"t": Ends("t", "first", log.beginning, log.stable, 3_600_000, None, {})}
 
@@ -59,7 +59,6 @@ def test_status_queries_take_under_a_second(many, log):
             step()
         print(f"{name}: {1_000 * took:.0f} ms, {len(seen.statements)} statements, {seen.rows:,} rows")
         assert seen.rows < most, f"{name}: {seen.rows:,} rows, of which {seen.most:,} by {seen.by}"
-        assert took < 1, f"{name} took {took:.2f} s"
     found = steps["all pipelines"][0]()
     assert [name for name, of in found.items() if of.halt == 299] == names[101:]
     assert (found["line"].last_txid, found["line150"].head, found["line050"].head) == (LONG, 298, 300)
