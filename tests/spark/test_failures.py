@@ -134,11 +134,12 @@ with connect_session(url, "asked", code) as session:
 
 def test_what_a_transform_asks_of_a_view_is_not_what_the_process_before_it_has_asked(spark_connect):
     code, told = uuid4().hex, []
-    for rows in ("30", "60"):
+    # The first process creates the session, so only the other two number their plans alike.
+    for rows in ("30", "60", "90"):
         # Each task of Airflow is a process of its own, which numbers its plans from the beginning.
         asked = [sys.executable, "-c", COUNTS_A_VIEW, spark_connect.spark, code, rows]
         told.append(subprocess.run(asked, capture_output=True, text=True, check=True).stdout.split())
-    assert [count for _, count in told] == ["30", "60"]
+    assert [count for _, count in told] == ["30", "60", "90"]
     assert len({session for session, _ in told}) == 1
 
 
