@@ -324,9 +324,10 @@ class Watch:
         if row in self.last.transactions.values() or not asked or row.releases is not None:
             return
         make = of_line(make_of(spec, version), seen.names)
-        at = set(self._records(seen.names, seen.ranges[row.txid])) - seen.kept.omitted[row.txid, row.revision]
+        at = set(self._records(seen.names, seen.ranges[row.txid]))
         made: dict[str, list[dict]] = defaultdict(list)
-        for place in at:
+        # Erased records give no rows, but a share of dead letters still counts them.
+        for place in at - seen.kept.omitted[row.txid, row.revision]:
             for sink, rows in make(*place).items():
                 made[sink] += rows
         for gate in asked:
