@@ -53,12 +53,12 @@ def cost(nodeids: Iterable[str]) -> float:
 
 def split(nodeids: Iterable[str], count: int) -> list[list[str]]:
     """Divide tests into `count` parts of similar cost. The order of `nodeids` does not affect the result."""
-    groups = _grouped(sorted(nodeids), group_of)
+    groups = grouped(sorted(nodeids), group_of)
     # Fault tests mostly wait, so every part gets some to run beside the tests that need the processors.
     faults = groups.pop(FAULTS, [])
     parts = [faults[index::count] for index in range(count)]
     for package, number in SHARES.items():
-        modules = _grouped(groups.pop(package, []), module_of)
+        modules = grouped(groups.pop(package, []), module_of)
         _fill(sorted(parts, key=cost)[:number], modules.values())
     return _fill(parts, groups.values())
 
@@ -99,7 +99,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if part := config.getoption("part"):
         number, count = part
         keep_only(config, items, set(split((item.nodeid for item in items), count)[number - 1]))
-    costs = {name: cost(group) for name, group in _grouped((item.nodeid for item in items), group_of).items()}
+    costs = {name: cost(group) for name, group in grouped((item.nodeid for item in items), group_of).items()}
     items.sort(key=lambda item: (-costs[group_of(item.nodeid)], group_of(item.nodeid)))
 
 
@@ -109,7 +109,7 @@ def _seconds_per_test(module: str) -> float:
     return next(SECONDS[name] for name in map(str, (path, *path.parents)) if name in SECONDS)
 
 
-def _grouped(nodeids: Iterable[str], key: Callable[[str], str]) -> dict[str, list[str]]:
+def grouped(nodeids: Iterable[str], key: Callable[[str], str]) -> dict[str, list[str]]:
     groups: dict[str, list[str]] = {}
     for nodeid in nodeids:
         groups.setdefault(key(nodeid), []).append(nodeid)

@@ -12,7 +12,7 @@ import pytest
 from tests.proof.release import table
 from tests.proof.release.__main__ import INTERRUPTED, main
 from tests.proof.release.checks import CHECKS, Step
-from tests.proof.release.results import FILE, git, load, source_hash
+from tests.proof.release.results import FILE, JOURNAL, git, load, source_hash
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -126,15 +126,31 @@ def test_steps_name_existing_targets_and_modules():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", ["0", "1"])
-def test_journal_repeats_only_unfinished_modules(tmp_path, workers):
+def test_journal_repeats_only_unfinished_or_changed_modules(root, workers):
     test = "def test_{0}():\n    with open('calls', 'a') as file: file.write('{0}')\n"
-    (tmp_path / "test_one.py").write_text(test.format("a"))
-    (tmp_path / "test_two.py").write_text(test.format("b") + test.format("c") + "    open('fixed').close()\n")
+    (root / "test_one.py").write_text(test.format("a"))
+    (root / "test_two.py").write_text(test.format("b") + "    open('fixed').close()\n" + test.format("c"))
     command = [sys.executable, "-m", "pytest", "-p", "xdist.plugin", "-n", workers]
-    command += ["-p", "tests.proof.release.journal", f"--journal={tmp_path / 'journal'}"]
-    env = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    for expected in ((1, "abc"), (0, "abcbc"), (0, "abcbc")):
-        result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True)
-        assert (result.returncode, calls(tmp_path)) == expected, result.stdout + result.stderr
-        (tmp_path / "fixed").touch()
-    assert re.findall(CHECKS["test-all"][-1].figures["tests"], result.stdout, re.M) == ["3"]
+    command += ["-p", "tests.proof.release.journal", f"--journal={JOURNAL}"]
+    env = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PATH": os.environ["PATH"]}
+
+    def run(checkout, *arguments):
+        (checkout / "calls").write_text("")
+        result = subprocess.run([*command, *arguments], cwd=checkout, env=env, capture_output=True, text=True)
+        counts = re.findall(CHECKS["test-all"][-1].figures["tests"], result.stdout, re.M)
+        assert counts, result.stdout + result.stderr
+        return result.returncode, calls(checkout), int(counts[0])
+
+    assert run(root) == (1, "abc", 1)
+    (root / "fixed").touch()
+    assert run(root, "-k", "test_b") == (0, "b", 2)
+    assert run(root) == (0, "bc", 3)
+    git(root, "add", ".")
+    git(root, "-c", "user.name=Test", "-c", "user.email=test@example.invalid", "commit", "-qm", "Record")
+    git(root, "clone", "-q", ".", "clone")
+    clone = root / "clone"
+    assert run(clone) == (0, "", 3)
+    (clone / "test_one.py").write_text(test.format("a") + "    pass\n")
+    assert run(clone) == (0, "a", 3)
+    (clone / "include/a.py").write_text("2")
+    assert run(clone) == (0, "abc", 3)

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from .results import JOURNAL
+
 
 @dataclass(frozen=True)
 class Step:
     name: str
     command: str
-    """A shell command. It gets $PY, $WORK (a folder for this source) and $HARNESS (a hash with tests/proof)."""
+    """A shell command. It gets $PY and $HARNESS (a hash with tests/proof)."""
     figures: Mapping[str, str] = field(default_factory=dict)
     """For each label, a pattern whose last match in the output captures a number. The first must match."""
     is_final: bool = False
@@ -20,7 +22,7 @@ class Step:
 Checks = Mapping[str, list[Step]]
 _PYTEST = {"tests": r"(\d+) passed", "skipped": r"(\d+) skipped"}
 _JOURNAL = {"tests": r"^journal: (\d+) passed", "skipped": r"^journal: .* (\d+) skipped"}
-_TESTS = 'make test-locked JOURNAL="$WORK/tests.jsonl"'
+_TESTS = f"make test-locked JOURNAL={JOURNAL}"
 
 
 def _parts(count: int, command: str, figures: Mapping[str, str]) -> list[Step]:

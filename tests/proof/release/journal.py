@@ -1,18 +1,24 @@
-"""A pytest plugin: `--journal FILE` records each test's outcome, and omits the modules that have passed before.
+"""A pytest plugin: `--journal FILE` records the modules that pass on this source, and omits them from later runs.
 
-A module is repeated whole, because its tests may depend on their order.
+A module is repeated whole, because its tests may depend on their order. It is also repeated after it has changed.
 """
 
 from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Generator
-from contextlib import suppress
+from collections.abc import Generator, Iterable
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.sidebyside import FAULTS, group_of, grouped, module_of
+
+from .results import source_hash, write_entries
+
+Entries = dict[str, dict[str, Any]]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -21,49 +27,73 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     if path := config.getoption("journal"):
-        config.pluginmanager.register(Journal(path, getattr(config, "workerinput", None)))
+        config.pluginmanager.register(Journal(config.rootpath, path, getattr(config, "workerinput", None)))
 
 
-def _read(path: Path) -> dict[str, str]:
-    outcomes: dict[str, str] = {}
-    for line in path.read_text().splitlines() if path.exists() else ():
-        # A crash can leave half a line.
-        with suppress(ValueError):
-            outcomes |= json.loads(line)
-    return outcomes
+def _unit_of(nodeid: str) -> str:
+    """Return the name of the test's entry. Each fault test has its own, because the parts divide their modules."""
+    return nodeid if group_of(nodeid) == FAULTS else module_of(nodeid)
 
 
 class Journal:
-    def __init__(self, path: Path, worker: dict[str, Any] | None):
-        self._path, self._is_worker = path, worker is not None
-        self._earlier: dict[str, str] = worker["journal"] if worker else _read(path)
+    def __init__(self, root: Path, path: Path, worker: dict[str, Any] | None):
+        self._root, self._path, self._is_worker = root, path.absolute(), worker is not None
+        self._source = source_hash(root)
+        self._earlier: Entries = worker["journal"] if worker else self._read()
+        self._entries = dict(self._earlier)
+        self._units: dict[str, list[str]] = {}
+        self._digests: dict[str, str] = {}
         self._phases: dict[str, set[str]] = {}
+        self._outcomes: dict[str, str] = {}
+
+    def _read(self) -> Entries:
+        stored: Entries = json.loads(self._path.read_text()) if self._path.exists() else {}
+        return {
+            unit: entry
+            for unit, entry in stored.items()
+            if entry["source"] == self._source and (self._root / module_of(unit)).exists()
+        }
+
+    def _collect(self, nodeids: Iterable[str]) -> None:
+        self._units = grouped(sorted(nodeids), _unit_of)
+        for unit, tests in self._units.items():
+            content = (self._root / module_of(unit)).read_bytes() + json.dumps(tests).encode()
+            self._digests[unit] = sha256(content).hexdigest()[:12]
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: Any) -> None:
         # A worker that replaces a crashed one must collect the same tests.
         node.workerinput["journal"] = self._earlier
 
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_xdist_node_collection_finished(self, ids: list[str]) -> None:
+        self._collect(ids)
+
     @pytest.hookimpl(wrapper=True)
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
         # The division into parts must see all tests.
         yield
-        pending = {item.path for item in items if self._earlier.get(item.nodeid, "failed") == "failed"}
-        config.hook.pytest_deselected(items=[item for item in items if item.path not in pending])
-        items[:] = [item for item in items if item.path in pending]
+        self._collect(item.nodeid for item in items)
+        done = {unit for unit, entry in self._earlier.items() if entry["tests"] == self._digests.get(unit)}
+        config.hook.pytest_deselected(items=[item for item in items if _unit_of(item.nodeid) in done])
+        items[:] = [item for item in items if _unit_of(item.nodeid) not in done]
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         phases = self._phases.setdefault(report.nodeid, set())
         phases.add(report.outcome)
-        if not self._is_worker and (report.failed or report.when == "teardown"):
-            outcome = next(each for each in ("failed", "skipped", "passed") if each in phases)
-            with self._path.open("a") as file:
-                file.write("\n" + json.dumps({report.nodeid: outcome}))
+        if self._is_worker or report.when != "teardown" or "failed" in phases:
+            return
+        self._outcomes[report.nodeid] = "skipped" if "skipped" in phases else "passed"
+        unit = _unit_of(report.nodeid)
+        if all(test in self._outcomes for test in self._units[unit]):
+            counts = Counter(self._outcomes[test] for test in self._units[unit])
+            self._entries[unit] = {"source": self._source, "tests": self._digests[unit], **counts}
+            write_entries(self._path, self._entries)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if self._earlier and session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
             session.exitstatus = pytest.ExitCode.OK
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
-        counts = Counter(_read(self._path).values())
-        terminalreporter.write_line(f"journal: {counts['passed']} passed, {counts['skipped']} skipped")
+        passed, skipped = (sum(entry.get(key, 0) for entry in self._entries.values()) for key in ("passed", "skipped"))
+        terminalreporter.write_line(f"journal: {passed} passed, {skipped} skipped")

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import subprocess
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from hashlib import sha256
 from pathlib import Path
 
 FILE = "tests/proof/release/results.json"
+JOURNAL = "tests/proof/release/journal.json"
 PRODUCT = ("include", "dags", "jobs", "plugins", "requirements.txt")
 
 
@@ -39,7 +41,7 @@ def source_hash(root: Path, *more: str) -> str:
     """Hash the working tree's product, lock and `more` paths, apart from the files that git ignores."""
     names = git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *PRODUCT, *more)
     digest = sha256()
-    for name in sorted(set(names.split("\0")) - {FILE}):
+    for name in sorted(set(names.split("\0")) - {FILE, JOURNAL}):
         if (root / name).is_file():
             digest.update(name.encode() + b"\0" + sha256((root / name).read_bytes()).digest())
     return digest.hexdigest()[:12]
@@ -51,8 +53,12 @@ def load(root: Path) -> Results:
 
 
 def save(root: Path, results: Results) -> None:
-    """Replace the file atomically, with one line for each step."""
-    lines = (f"{json.dumps(name)}: {json.dumps(asdict(result))}" for name, result in sorted(results.items()))
-    temporary = (root / FILE).with_suffix(".new")
+    write_entries(root / FILE, {name: asdict(result) for name, result in results.items()})
+
+
+def write_entries(path: Path, entries: Mapping[str, object]) -> None:
+    """Replace a JSON file atomically, with one line for each entry."""
+    lines = (f"{json.dumps(name)}: {json.dumps(entries[name])}" for name in sorted(entries))
+    temporary = path.with_suffix(".new")
     temporary.write_text("{\n" + ",\n".join(lines) + "\n}\n")
-    temporary.replace(root / FILE)
+    temporary.replace(path)

@@ -51,7 +51,7 @@ def _run_step(root: Path, source: str, check: str, step: Step, failed_attempts: 
     log.parent.mkdir(parents=True, exist_ok=True)
     print(f"{time.strftime('%H:%M')} {check}/{step.name}: writing to {log.relative_to(root)}", flush=True)
     env = {name: value for name, value in os.environ.items() if name not in _SELECTORS}
-    env |= {"PY": sys.executable, "WORK": str(log.parent), "HARNESS": source_hash(root, "tests/proof")}
+    env |= {"PY": sys.executable, "HARNESS": source_hash(root, "tests/proof")}
     commit, started = git(root, "rev-parse", "--short", "HEAD").strip(), time.monotonic()
     passed = _execute(step.command, root, env, log) == 0
     if source_hash(root) != source:
