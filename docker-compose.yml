@@ -307,6 +307,7 @@ configs:
     content: |
       spark.connect.grpc.binding.address 127.0.0.1
       spark.connect.grpc.binding.port 15003
+      spark.connect.execute.manager.abandonedTombstonesSize 10
       spark.driver.memory 2g
       spark.driver.extraJavaOptions -XX:+UseParallelGC
       spark.python.daemon.module ratchet.spark.workers

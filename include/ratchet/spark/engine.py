@@ -16,7 +16,7 @@ from pyspark.sql import SparkSession
 
 from ratchet.errors import EngineUnreachable, SettingsError
 from ratchet.source.properties import login_modules
-from ratchet.spark import failure
+from ratchet.spark import failure, plan_cache
 from ratchet.spark.sessions import Registry, shared_ids
 from ratchet.spark.shipping.sender import send_with_session
 from ratchet.spark.shipping.snapshot import modules_for, packages_of
@@ -89,7 +89,7 @@ def shared_session(url: str, pipeline: str, code_hash: str) -> Iterator[SparkSes
     Its workers have the code loaded; jobs of other code, of the transform or of this library, have another session.
     Whoever ends a job interrupts its own operations by their tag. Raises EngineUnreachable when no server answers.
     """
-    session = _open_session(url, pipeline, shared_ids(url, f"{code_hash} {library_hash()}"))
+    session = _open_session(url, pipeline, shared_ids(url, f"{code_hash} {library_hash()}"), plan_cache.DISABLED)
     try:
         yield session
     finally:
@@ -142,6 +142,8 @@ def prepared_session(
             else:
                 send_with_session(session, packages, preview=preview)
             yield session, watch
+            if kind_of(spec) is Kind.FRAMES:
+                plan_cache.evict(session, packages)
 
 
 def needs_upload(url: str, pipeline: str) -> bool:
@@ -185,7 +187,9 @@ def _preparing(url: str, pipeline: str) -> Iterator[None]:
         ) from error
 
 
-def _open_session(url: str, pipeline: str, ids: Iterator[str], *, activate: bool = True) -> SparkSession:
+def _open_session(
+    url: str, pipeline: str, ids: Iterator[str], settings: Mapping[str, str] | None = None, *, activate: bool = True
+) -> SparkSession:
     """The server never opens an id again that was stopped or has expired, so then the next one is taken."""
     # A submitted driver has no use for these.
     from pyspark.sql.connect.client import DefaultChannelBuilder
@@ -207,7 +211,7 @@ def _open_session(url: str, pipeline: str, ids: Iterator[str], *, activate: bool
         opened.client.set_retry_policies([DefaultPolicy(**_PATIENCE)])
         try:
             # One round trip, which a closed session refuses.
-            pairs = [KeyValue(key=name, value=value) for name, value in SETTINGS.items()]
+            pairs = [KeyValue(key=name, value=value) for name, value in {**SETTINGS, **(settings or {})}.items()]
             with failure.quiet(False):
                 opened.client.config(ConfigRequest.Operation(set=ConfigRequest.Set(pairs=pairs)))
             return opened

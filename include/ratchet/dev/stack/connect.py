@@ -59,6 +59,8 @@ class SparkConnect:
             "spark.kafka.consumer.cache.evictorThreadRunInterval": "5s",
             "spark.kafka.consumer.fetchedData.cache.timeout": "10s",
             "spark.kafka.consumer.fetchedData.cache.evictorThreadRunInterval": "5s",
+            # Spark would keep the requests of 10,000 killed clients, each with a copy of the project's code.
+            "spark.connect.execute.manager.abandonedTombstonesSize": 10,
             # A busy machine delays Python workers and heartbeats, and the only executor cannot be replaced.
             "spark.python.authenticate.socketTimeout": "600s",
             "spark.network.timeout": "900s",
