@@ -5,27 +5,43 @@ import subprocess
 
 import pytest
 
+from ratchet import Append, Pipeline, Sql, Topic
+from ratchet.spark import frame_lane
 from ratchet.spark.engine import session_for
+from tests.formats.lines import Lines
 from tests.until import until
 
-from .rig import SINK, spec_of
-from .test_lanes import SINKS, frames, tables
+from .rig import SINK, address
 
 pytestmark = pytest.mark.all
-JOBS = 6
+JOBS, SINKS, KINDS = 6, (SINK, "copy"), ("none", "frames", "sql")
 
 
 def live_functions(stack):
-    """Count the Python functions of clients' plans that survive a garbage collection."""
+    """Count the Python functions that survive a garbage collection."""
     histogram = subprocess.check_output(["jcmd", str(stack.pids()["connect"]), "GC.class_histogram"], text=True)
-    return int(re.search(r"(\d+) +\d+ +org.apache.spark.connect.proto.PythonUDF$", histogram, re.M)[1])
+    return int(re.search(r"(\d+) +\d+ +org.apache.spark.api.python.SimplePythonFunction$|\Z", histogram, re.M)[1] or 0)
 
 
-@pytest.mark.parametrize("transform", [frames, tables])
-def test_finished_jobs_leave_no_code_on_the_server(rig, spark_connect, transform):
+def frames(records):
+    return dict.fromkeys(SINKS, records)
+
+
+@pytest.mark.parametrize(
+    "transform", [None, address(frames), Sql(**dict.fromkeys(SINKS, "select line from records"))], ids=KINDS
+)
+def test_finished_jobs_leave_no_code_on_the_server(rig, spark_connect, monkeypatch, transform):
+    monkeypatch.setattr(frame_lane, "MIN_CACHED_OFFSETS", 0)
     topic = rig.topic()
-    rig.send(topic, *[b'{"a": 1, "b": "x"}'] * (JOBS + 1))
-    spec = spec_of(topic, transform, sinks=SINKS, slice_records=1, max_records=JOBS + 1)
+    rig.send(topic, *[b"text"] * (JOBS + 1))
+    spec = Pipeline(
+        name="p",
+        source=Topic(topic, value=Lines("line string"), reader="spark"),
+        transform=transform,
+        sinks=[Append(name, columns="line string") for name in SINKS],
+        slice_records=1,
+        max_records=JOBS + 1,
+    )
 
     def run(work):
         with session_for(spec, spark_connect.spark) as rig.spark:

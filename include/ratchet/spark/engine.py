@@ -83,13 +83,14 @@ def _lent_session(registry: Registry, url: str, pipeline: str, code_hash: str) -
 
 
 @contextmanager
-def shared_session(url: str, pipeline: str, code_hash: str) -> Iterator[SparkSession]:
+def shared_session(url: str, pipeline: str, code_hash: str, *, cache_plans: bool = True) -> Iterator[SparkSession]:
     """A session that all jobs of this code share, also at the same time: for jobs that leave nothing in it.
 
     Its workers have the code loaded; jobs of other code, of the transform or of this library, have another session.
     Whoever ends a job interrupts its own operations by their tag. Raises EngineUnreachable when no server answers.
     """
-    session = _open_session(url, pipeline, shared_ids(url, f"{code_hash} {library_hash()}"), plan_cache.DISABLED)
+    ids = shared_ids(url, f"{code_hash} {library_hash()} {cache_plans}")
+    session = _open_session(url, pipeline, ids, None if cache_plans else plan_cache.DISABLED)
     try:
         yield session
     finally:
@@ -128,12 +129,17 @@ def prepared_session(
                 # ratchet's workers restart between versions. Spark's own need a session for each.
                 digests = [] if has_reloading_workers(registry) else [package.digest for package in packages]
                 preview_key = " ".join(["preview", *digests])
-        if kind_of(spec) is Kind.FRAMES:
+        kind, is_large = kind_of(spec), plan_cache.would_fill(packages)
+        # Evicting plans from a shared session would disturb the other jobs in it.
+        evicts = is_large and kind.only_spark is not None
+        if kind is Kind.FRAMES:
             # This transform runs here, not in the workers.
             require_unchanged(spec.name, modules_for(spec))
+        if kind is Kind.FRAMES or evicts:
             opening = _lent_session(registry, url, spec.name, preview_key or spec.code_hash + version)
         else:
-            opening = shared_session(url, spec.name, preview_key or version or spec.worker_code_hash)
+            key = preview_key or version or spec.worker_code_hash
+            opening = shared_session(url, spec.name, key, cache_plans=not is_large)
         watch = uploader.watching if uploader else nullcontext
         with opening as session:
             if uploader:
@@ -142,8 +148,8 @@ def prepared_session(
             else:
                 send_with_session(session, packages, preview=preview)
             yield session, watch
-            if kind_of(spec) is Kind.FRAMES:
-                plan_cache.evict(session, packages)
+            if evicts:
+                plan_cache.evict(session)
 
 
 def needs_upload(url: str, pipeline: str) -> bool:

@@ -14,18 +14,20 @@ from pyspark.sql import SparkSession
 from ratchet.spark.shipping.snapshot import Package
 
 DISABLED = {"spark.connect.session.planCache.enabled": "false"}
-"""For sessions whose jobs use each plan once. DataFrame transforms need the cache to resolve a source only once."""
+"""Not for DataFrame or SQL jobs: without the cache, Spark does not recognize a Kafka source that they persisted."""
 _NEGLIGIBLE_BYTES = 100_000
-"""Packages up to this size take too little of the heap to justify further requests."""
+"""Packages up to this size take too little of the heap to matter."""
 _EVICTING_REQUESTS = 32
 """Each adds two plans. That is twice the capacity, because the cache has segments that fill unevenly."""
 
 
-def evict(session: SparkSession, packages: Sequence[Package]) -> None:
+def would_fill(packages: Sequence[Package]) -> bool:
+    return sum(len(content) for package in packages for content in package.files.values()) > _NEGLIGIBLE_BYTES
+
+
+def evict(session: SparkSession) -> None:
     """Replace the plans of a finished job with empty ones, since Spark has no request that clears the cache."""
-    if sum(len(content) for package in packages for content in package.files.values()) <= _NEGLIGIBLE_BYTES:
-        return
-    # The job is done, so it neither waits nor fails for a server that has gone.
+    # The job is done, so it neither retries nor fails if the server has gone.
     session.client.set_retry_policies([])
     with suppress(PySparkException):
         for _ in range(_EVICTING_REQUESTS):
