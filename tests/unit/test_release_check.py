@@ -141,6 +141,7 @@ def test_journal_repeats_only_unfinished_or_changed_modules(root, workers):
         assert counts, result.stdout + result.stderr
         return result.returncode, calls(checkout), int(counts[0])
 
+    assert run(root, "--setup-only") == (0, "", 0)
     assert run(root) == (1, "abc", 1)
     (root / "fixed").touch()
     assert run(root, "-k", "test_b") == (0, "b", 2)

@@ -80,8 +80,9 @@ class Journal:
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         phases = self._phases.setdefault(report.nodeid, set())
-        phases.add(report.outcome)
-        if self._is_worker or report.when != "teardown" or "failed" in phases:
+        if report.when == "call" or not report.passed:
+            phases.add(report.outcome)
+        if self._is_worker or report.when != "teardown" or not phases or "failed" in phases:
             return
         self._outcomes[report.nodeid] = "skipped" if "skipped" in phases else "passed"
         unit = _unit_of(report.nodeid)
