@@ -101,6 +101,8 @@ def derive(field: Field, say: Callable[[str], None], asked: dict[str, tuple[str,
     for passed in read_trace(field.armoury.trace):
         while marks and marks[0][2] <= passed.at:
             line, scenario_of[line], _ = marks.pop(0)
+        if passed.point.role == "spark worker" and passed.pipeline == "-":
+            faults.append(f"the hook does not know the pipeline at {passed.point}")
         if passed.pipeline in scenario_of and is_killable(passed.point):
             reached[passed.point][f"{shape_of(passed.pipeline)}:{scenario_of[passed.pipeline]}"] += 1
     written, sets = unseen(field.postgres_log, field.armoury.trace), group_writes(field.stack.kafka)

@@ -58,7 +58,10 @@ def field(home: Path, names: set[str] | None = None, *, traced: bool = False) ->
     wanted = sorted(names or specs)
     databases = sorted(name for spec in specs.values() for name in databases_of(spec))
 
-    def add_connections(server: Server) -> None:
+    def alter(server: Server) -> None:
+        if server.name == "connect":
+            # Each killed job's session holds about 25 MB for an hour, and a run kills two jobs a minute.
+            server.command[-1:-1] = ["--conf", "spark.driver.memory=4g"]
         if ledger := server.env.get("AIRFLOW_CONN_RATCHET_LEDGER"):
             for name in databases:
                 server.env[f"AIRFLOW_CONN_{name.upper()}"] = json.dumps({**json.loads(ledger), "schema": name})
@@ -77,7 +80,7 @@ def field(home: Path, names: set[str] | None = None, *, traced: bool = False) ->
             _log_statements(stack, ["ratchet", *databases])
 
     here = patch.dict(os.environ, {ASKED: str(asked)})
-    servers = Stack(home / "stack", env=env, before_airflow=prepare, say=lambda _: None, alter=add_connections)
+    servers = Stack(home / "stack", env=env, before_airflow=prepare, say=lambda _: None, alter=alter)
     with here, servers as stack:
         victims = {name: Victim(name, stack.ledger_url, stack.kafka, stack.airflow_url, asked, env) for name in wanted}
         try:

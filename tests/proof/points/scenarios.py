@@ -84,7 +84,7 @@ def rekeyed(line: Victim) -> None:
 
 def released(line: Victim) -> None:
     """A person has dead letters released; that code gives them up again, whoever is killed."""
-    if line.newest("COMMITTED") is None:
+    if not line.dead_letters():
         return flow(line)
     line.say("release", line.name, "--reason", WANTED)
     line.trigger()

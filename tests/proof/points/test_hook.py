@@ -52,6 +52,26 @@ for name in ("first", "second", "first"):
     list(task(iter([pa.record_batch({"part": [0]})])))
 """
 
+REUSED_FOR_REPLAYS = """
+from dataclasses import replace
+from ratchet.ledger.topics import Topics
+from ratchet.ledger.work import SliceToken, SliceWork
+from ratchet.spark.decode import Decoding
+from ratchet.spark.intake import Intake
+from ratchet.spark.servers import Servers
+from ratchet_points.points import point
+from tests.proof.points.lines.connect_1 import PIPELINE as spec
+
+def batches():
+    with point("read"):
+        yield from ()
+
+topics = Topics.one("t")
+for name in ("first", "second", None):
+    work = name and SliceWork(SliceToken(name, 1, 1, 0, 1), (), {}, None, topics, 0, {})
+    list(Decoding(replace(Intake.of(spec, topics, Servers({}), None), replay=work))(batches()))
+"""
+
 
 def hooked(script, ledger_url, directory, *arguments):
     """Run a script under the hook and return its exit status."""
@@ -68,6 +88,14 @@ def test_a_reused_spark_worker_counts_each_release_task_separately(ledger_url: s
     assert hooked(REUSED_WORKER, ledger_url, tmp_path, task) == 0
     connect = Point("spark worker: spark.intake.Intake._part > source.letters.Letters.read: connect", "before")
     assert [passed.pipeline for passed in read_trace(trace) if passed.point == connect] == ["first", "second", "first"]
+
+
+def test_a_reused_spark_worker_counts_each_replay_task_separately(tmp_path: Path):
+    trace = Armoury(tmp_path).trace
+    trace.touch()
+    assert hooked(REUSED_FOR_REPLAYS, "", tmp_path) == 0
+    reads = [(passed.pipeline, passed.point.occurrence) for passed in read_trace(trace) if passed.point.side == "after"]
+    assert reads == [("first", 1), ("second", 1), ("-", 1)]
 
 
 @pytest.mark.parametrize("side", ["before", "after"])

@@ -134,6 +134,10 @@ def _releases(task: Any) -> None:
             current.set(Operation("spark worker", self.intake.letters.pipeline))
         elif self.intake.kept is not None:
             current.set(Operation("spark worker", self.intake.kept.manifest.pipeline))
+        elif work := self.intake.replay or self.intake.with_schemas:
+            current.set(Operation("spark worker", work.token.pipeline))
+        else:
+            current.set(Operation("spark worker", "-"))
         yield from call(self, given)
 
     task.__call__ = reading
