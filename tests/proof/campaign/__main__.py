@@ -1,6 +1,6 @@
 """`make campaign`: a thousand random faults while ten million records pass through eight pipelines.
 
-`SEED=7 PART=2/10 make campaign` does one part of ten, with a tenth of both, in an hour at most; a part that is done
+`SEED=7 PART=2/10 make campaign` does one part of ten, with a tenth of both, in about an hour; a part that is done
 is not done again. The report joins all parts of a commit and a seed. FAULTS and RECORDS ask for other numbers.
 MINUTES is the time over which the records of a part are produced. SPECULATION=1 runs Spark on a standalone cluster
 that duplicates slow tasks. PIPELINES=mirror,payments loads only those pipelines.

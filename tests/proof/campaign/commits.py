@@ -16,6 +16,10 @@ from .record import CommitRecord, FaultRecord
 EVERY = 0.25
 BACK = 1000
 """So many events back a commit may turn up that was not there before."""
+STARVED_SECONDS = 240
+"""When a pipeline has not committed for so long, nobody strikes until it has: faults shall meet all kinds of work."""
+SLOW_PIPELINES = {"archive": 720}
+"""Longer limits. On two busy cores, a spark-submit job takes four minutes even without a fault."""
 _QUERY = """
     select e.id, e.hash, e.pipeline, e.txid, e.revision, e.epoch, t.records,
            extract(epoch from t.committed_at - t.prepared_at)::float8 as waited,
@@ -51,6 +55,11 @@ class Commits:
     def last(self) -> dict[str, float]:
         """{pipeline: when it has committed last}, of those that have."""
         return {commit.pipeline: commit.at for commit in list(self.seen)}
+
+    def starved(self) -> list[str]:
+        """Return the pipelines whose last commit is too long ago."""
+        now = self.clock()
+        return [name for name, at in self.last().items() if now - at > SLOW_PIPELINES.get(name, STARVED_SECONDS)]
 
     def _run(self) -> None:
         while not self._is_over.wait(EVERY):

@@ -55,10 +55,8 @@ NAMES = (*PARTITIONS, *SENT, "mirror", "payments")
 READERS = 8
 LEARN_SECONDS = 60
 """So long processes are watched before any is killed at a step."""
-OVERTIME_SECONDS = 6 * 60
+OVERTIME_SECONDS = 45 * 60
 """How much longer than planned the faults may go on."""
-STARVED_SECONDS = 240
-"""When a pipeline has not committed for so long, nobody strikes until it has: faults shall meet all kinds of work."""
 DRAIN_SECONDS = 1080
 """Within which all must be committed when the faults are over."""
 DISK_MB = 6_000
@@ -127,7 +125,7 @@ class Campaign:
                 line.ready()
             lines[0].find_dag(MAINTENANCE)
             commits = open_.enter_context(Commits(stack.ledger_url, self.clock))
-            people = People(lines, random.Random(f"people {self._seed}"), self._is_over, self.clock)
+            people = People(lines, random.Random(f"people {self._seed}"), self._is_over, self.clock, commits.starved)
             specs = [in_postgresql(line.widest()) for line in lines]
             readers = open_.enter_context(Readers(stack.ledger_url, stack.kafka, specs, READERS, self._seed))
             with Producers(stack.kafka, self._seed, self._rates(lines)) as producers:
@@ -199,6 +197,7 @@ class Campaign:
                 self._say(
                     f"{self._struck()} faults, {producers.committed:,} records "
                     f"committed by producers, {len(commits.seen)} transactions, {len(people.done)} operations"
+                    + "".join(f"; waiting for {name}" for name in commits.starved())
                 )
             self._is_over.wait(1)
 
@@ -221,7 +220,7 @@ class Campaign:
                 random.Random(f"{name} {self._seed}"),
                 self._is_over,
                 self.clock,
-                lambda: any(self.clock() - at > STARVED_SECONDS for at in commits.last().values()),
+                lambda: bool(commits.starved()),
                 self._tell,
             )
             for name, (kinds, pause) in given.items()

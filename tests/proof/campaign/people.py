@@ -33,6 +33,8 @@ class People:
     random: random.Random
     is_over: threading.Event
     clock: Callable[[], float]
+    starved: Callable[[], list[str]]
+    """The pipelines that must commit before the faults resume. They get only the operations that help them."""
     done: list[OperationRecord] = field(default_factory=list)
     is_halfway: bool = False
     """Whether half of the records are produced. Pipelines with two execution paths then move to the second one."""
@@ -72,7 +74,8 @@ class People:
                         ("replay what is voided", self._replay_voided),
                     ]
                 )
-                self._do(what, do, line)
+                if line.name not in self.starved():
+                    self._do(what, do, line)
         except BaseException as error:
             self.error = error
             self.is_over.set()
