@@ -19,6 +19,9 @@ from .sent import Sent, sending, spec_of
 
 @pytest.fixture
 def with_ledger(request: pytest.FixtureRequest) -> bool:
+    if "roles" in request.fixturenames:
+        # The test's own owner role must create the schema.
+        return False
     return not {"deploy", "ledger", "line", "rig", "sent"}.isdisjoint(request.fixturenames)
 
 
