@@ -43,6 +43,7 @@ def row(root, check):
 
 def test_hash_covers_only_the_product_and_lock(root):
     hashes = [source_hash(root)]
+    (root / "tests").mkdir()
     for name in ("include/a.pyc", table.PAGE, FILE, "tests/test_a.py"):
         (root / name).write_text("changed")
     assert source_hash(root) == hashes[0]

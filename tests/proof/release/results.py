@@ -9,8 +9,9 @@ from dataclasses import asdict, dataclass
 from hashlib import sha256
 from pathlib import Path
 
-FILE = "tests/proof/release/results.json"
-JOURNAL = "tests/proof/release/journal.json"
+# These change while tests run, so they are outside `tests`: a preview fails if its transform's package changes.
+FILE = ".ci/release/results.json"
+JOURNAL = ".ci/release/journal.json"
 PRODUCT = ("include", "dags", "jobs", "plugins", "requirements.txt")
 
 
@@ -41,7 +42,7 @@ def source_hash(root: Path, *more: str) -> str:
     """Hash the working tree's product, lock and `more` paths, apart from the files that git ignores."""
     names = git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *PRODUCT, *more)
     digest = sha256()
-    for name in sorted(set(names.split("\0")) - {FILE, JOURNAL}):
+    for name in sorted(set(names.split("\0"))):
         if (root / name).is_file():
             digest.update(name.encode() + b"\0" + sha256((root / name).read_bytes()).digest())
     return digest.hexdigest()[:12]
