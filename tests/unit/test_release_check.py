@@ -5,6 +5,7 @@ import re
 import signal
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ import pytest
 from tests.proof.release import table
 from tests.proof.release.__main__ import INTERRUPTED, main
 from tests.proof.release.checks import CHECKS, Step
-from tests.proof.release.results import FILE, JOURNAL, git, load, source_hash
+from tests.proof.release.results import FILE, JOURNAL, git, load, save, source_hash
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -64,7 +65,9 @@ def test_failures_are_collected_and_retried_on_request(root, capsys):
     (root / "fixed").touch()
     assert main(root, checks, []) == 1 and calls(root) == "abc"
     assert row(root, "one").startswith("**Failed** in step a |")
+    save(root, {name: replace(result, seconds=600) for name, result in load(root).items()})
     assert main(root, checks, ["--retry"]) == 0 and calls(root) == "abcazc"
+    assert load(root)["one/a"].seconds >= 600
     assert row(root, "one").startswith("Passed after 1 failed attempt |")
 
 

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from .checks import Checks, Step
@@ -42,6 +43,9 @@ def run(root: Path, checks: Checks, *, retry: bool = False) -> None:
             if step.is_final and not all(each.passed for each in done.values()):
                 continue
             result = _run_step(root, source, check, step, previous.failed_attempts if previous else 0)
+            if previous:
+                # A retry may resume, so its own duration would understate the step's.
+                result = replace(result, seconds=previous.seconds + result.seconds)
             save(root, load(root) | {f"{check}/{step.name}": result})
             print(f"  {'passed' if result.passed else 'FAILED'} after {result.seconds:,} s", flush=True)
 
