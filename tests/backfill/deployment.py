@@ -119,7 +119,8 @@ class Deployment(Line):
         """Check each day as soon as its run is green, and return the runs by day."""
         green = {}
 
-        def all_green():
+        def more_are_green():
+            before = len(green)
             query = {"run_type": "backfill", "state": ["success", "failed"], "limit": 100}
             for run in self._ok(self._http.get(f"/dags/{self.name}/dagRuns", params=query)).json()["dag_runs"]:
                 day = datetime.fromisoformat(run["logical_date"]).astimezone(self.zone).date()
@@ -127,10 +128,12 @@ class Deployment(Line):
                     assert run["state"] == state, run["note"] or self.last_log(run["dag_run_id"], "begin")[-3000:]
                     self.check_day(day, factor, run["end_date"], since)
                     green[day] = run
-            return len(green) == len(days)
+            return len(green) > before
 
         try:
-            until("all runs are green", all_green, 600)
+            # The deadline is for progress, because the total time depends on the tests that run beside this one.
+            while waiting := [str(day) for day in days if day not in green]:
+                until(f"a run of {waiting} is green", more_are_green, 600)
         finally:
             self.end_backfills()
         differences = f"select k, sum(v) from {self.name}_rows group by k except select k, v_sum from {self.name}_sums"

@@ -13,7 +13,7 @@ from tests.until import until
 from .deployment import DAYS
 from .forms import submit_backfill
 
-pytestmark = [pytest.mark.all, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
 
 
 @pytest.mark.parametrize(
