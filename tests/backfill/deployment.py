@@ -133,7 +133,7 @@ class Deployment(Line):
         try:
             # The deadline is for progress, because the total time depends on the tests that run beside this one.
             while waiting := [str(day) for day in days if day not in green]:
-                until(f"a run of {waiting} is green", more_are_green, 600)
+                until(f"a run of {waiting} is green", more_are_green, 240)
         finally:
             self.end_backfills()
         differences = f"select k, sum(v) from {self.name}_rows group by k except select k, v_sum from {self.name}_sums"
