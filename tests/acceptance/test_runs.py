@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 from urllib.parse import urlsplit
 
@@ -32,7 +33,10 @@ def test_a_triggered_run_commits_and_its_log_says_what_was_decided(warm: Line):
         "settle": "success",
     }
     said = warm.log(run, "begin")
-    assert f"transaction {tx.txid}: allocated; 2 slices, 80 offsets" in said and "because: a test" in said
+    # The first transaction also says where the pipeline starts. Other tests may have used this pipeline before.
+    start = '[^"]+; ' if tx.txid == 1 else ""
+    assert re.search(f"transaction {tx.txid}: allocated; {start}2 slices, 80 offsets", said), said
+    assert "because: a test" in said
     assert f"transaction {tx.txid}: committed" in warm.log(run, "commit")
     names = {t["map_index"]: t["rendered_map_index"] for t in warm.tasks(run) if t["task_id"] == "process"}
     assert names == {slice_: f"{tx.txid}: {name}" for slice_, name in warm.slice_names(tx.txid).items()}
