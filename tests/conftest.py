@@ -96,7 +96,7 @@ def quick_java() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session")
-def scratch() -> Iterator[Path]:
+def scratch(request: pytest.FixtureRequest) -> Iterator[Path]:
     """A directory of this process' own, below the checkout's state but never the demo's."""
     state = CHECKOUT / ".state"
     state.mkdir(exist_ok=True)
@@ -111,6 +111,8 @@ def scratch() -> Iterator[Path]:
         lock = _lock(made)
     yield made
     assert lock is not None, "another test session took this one's directory"
+    if request.session.testsfailed:
+        _keep_logs(made, state / "failed" / made.name)
     lock.close()
     _remove(made)
 
@@ -198,6 +200,12 @@ def _hash_once(ledger_url: str) -> None:
         conn.execute("set scram_iterations = 1")
         role = sql.Identifier(conn.info.user)
         conn.execute(sql.SQL("alter role {} password {}").format(role, sql.Literal(conn.info.password)))
+
+
+def _keep_logs(directory: Path, target: Path) -> None:
+    """Copy the logs of a session's servers and Airflow tasks."""
+    for logs in (*directory.glob("*/logs"), *directory.glob("*/airflow/logs")):
+        shutil.copytree(logs, target / logs.relative_to(directory), symlinks=True)
 
 
 def _remove(directory: Path) -> None:
