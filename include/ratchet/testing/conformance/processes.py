@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import gc
 import multiprocessing
 import threading
 import warnings
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from multiprocessing.connection import Connection
 from types import FrameType
 from typing import Any
@@ -32,7 +33,7 @@ class Child:
         self._process = multiprocessing.get_context("fork").Process(
             target=_run, args=(action, line, theirs), daemon=True
         )
-        with warnings.catch_warnings():
+        with warnings.catch_warnings(), _gc_disabled():
             # The child uses none of the parent's threads.
             warnings.filterwarnings("ignore", ".*multi-threaded.*", DeprecationWarning)
             self._process.start()
@@ -86,7 +87,21 @@ def interrupted(suspended: Child, action: Action, patience: float, scenario: str
         rival.wait(scenario)
 
 
+@contextmanager
+def _gc_disabled() -> Iterator[None]:
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
 def _run(action: Action, line: int | None, pipe: Connection) -> None:
+    # Never collect the parent's objects: the finalizer of a native client crashes if its threads do not exist.
+    gc.freeze()
+    gc.enable()
     lines = 0
 
     def trace(frame: FrameType, event: str, _: object) -> Any:
