@@ -104,6 +104,8 @@ class Submitted:
             "RATCHET_LEDGER_URL": ledger.url,
             "RATCHET_KAFKA": json.dumps(kafka),
         }
+        # Set by an earlier test's Spark Connect session; it would prevent a driver from starting.
+        env.pop("SPARK_CONNECT_MODE_ENABLED", None)
         with log.open("w") as out:
             # spark-submit becomes the driver's JVM.
             self.driver = subprocess.Popen(command, env=env, stdout=out, stderr=out, start_new_session=True)
