@@ -241,8 +241,8 @@ def test_a_replay_whose_records_are_gone_with_their_topic_is_given_up_at_once_an
     finish(rig, spec, work)
     of_us = [(us, n, 100 + n) for n in range(10)] if what == "made again" else []
     assert Counter((r["_topic"], r["_offset"], r["a"]) for r in rows(rig)) == before + Counter([(eu, 3, 3), *of_us])
+    retry = "`ratchet retry p 1` to retry it, or " if what == "deleted" else ""
     assert format_status(status(rig.ledger, "p"))[1].endswith(
         f"and the planned records are gone ({error.code}; ratchet explain {error.code}); the previous result remains, "
-        "and the pipeline continues; run `ratchet retry p 1` to retry it, or "
-        "`ratchet replay p --from 1 --cancel --reason …` to dismiss it"
+        f"and the pipeline continues; run {retry}`ratchet replay p --from 1 --cancel --reason …` to dismiss it"
     )

@@ -75,12 +75,12 @@ def test_statistics_repair_duplicates_no_delivery(on_disk, monkeypatch):
     migrate(on_disk.ledger.url, [on_disk.spec])
     overtaken = []
 
-    def overtake(alterer, properties):
+    def overtake(alterer, properties, **options):
         monkeypatch.undo()
         with monkeypatch.context() as older_release:
             older_release.setattr(DeltaLakeClient, "_correct_statistics", lambda *_: False)
             overtaken.extend(deliver_pending(on_disk.ledger, on_disk.spec, on_disk.opens))
-        alterer.set_table_properties(properties)
+        alterer.set_table_properties(properties, **options)
 
     monkeypatch.setattr(TableAlterer, "set_table_properties", overtake)
     on_disk.run("a", of=lambda _: VALUES)

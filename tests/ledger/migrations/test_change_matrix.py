@@ -237,6 +237,10 @@ def test_change_is_reversible_until_rows_use_it(grown, name, refused):
     line.leave()
     with pytest.raises(NotMigrated, match=refused) if refused else nullcontext():
         line.migrated(GROWN)
+    if name == "sink dropped: accumulate":
+        (fault,) = line.faults()
+        assert fault.startswith("sink totals lacks the rows of transactions 5 to 7")
+        gaps.accept(line.ledger, GROWN, "totals", "history is not needed", "me")
     line.is_right()
     line.go_on(changed)
 
