@@ -274,12 +274,14 @@ def test_a_call_that_loses_its_connection_at_any_statement_has_changed_nothing_s
     told = 0
     for at in firsts:
         call, done = operation(line)
-        plan = line.proxy.lose(Loss.BEFORE, lambda number, _, at=at: number == at)
+        plan = line.proxy.lose(Loss.BEFORE, lambda number, text, at=at: number >= at and not is_commit(text))
         try:
             result = line.through(call)
         except LedgerUnreachable as error:
             says_what_to_do(error, in_commit=False)
-            assert at <= decided, f"what was decided is denied for want of {said[at - 1]}"
+            # Count this call's own COMMITs, because a replay needs more statements once the sinks have grown.
+            is_decided = operation in TIDY and sum(map(is_commit, plan.seen)) >= deciding(operation, len(commits))
+            assert not is_decided, f"what was decided is denied for want of {plan.seen[-1]}"
             told += 1
             result = line.through(call)
         assert plan.reached.is_set()
