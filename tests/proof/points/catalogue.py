@@ -20,7 +20,7 @@ from .written import Logged, group_points, group_writes, unseen
 
 SEQUENCES: dict[str, tuple[str, ...]] = {
     "connect_1": (FIRST, "flow", "revised", "released", "refused", "gated", "lost"),
-    "connect_2": (FIRST, "halved", "left", "voided", "forgotten"),
+    "connect_2": (FIRST, "idle", "halved", "left", "voided", "forgotten"),
     "connect_3": (FIRST, "failed", "grown", "late", "aborted", "retried"),
     "compacting": (FIRST, "flow", "lost"),
     "keeping": (FIRST, "flow", "revised", "aborted"),
@@ -58,6 +58,13 @@ class Catalogue:
     def routes(self, point: Point, *, first: bool) -> dict[str, int]:
         """Return the first runs that pass a point, or the repeatable scenarios that do."""
         return {key: count for key, count in self.reached[point].items() if key.endswith(f":{FIRST}") == first}
+
+    def near_misses(self, point: Point) -> dict[str, int]:
+        """Return the first runs that never reached a repeated step, but most often came within one repetition of it."""
+        previous = self.reached.get(point.previous, {}) if point.previous else {}
+        counts = {key: count for key, count in previous.items() if key.endswith(f":{FIRST}")}
+        most = max(counts.values(), default=0)
+        return {key: count for key, count in counts.items() if count == most and key not in self.reached[point]}
 
     def shuffled(self, seed: int) -> list[Point]:
         """Every point, in the order in which the seed has them."""

@@ -22,7 +22,9 @@ TOGETHER = 2
 TOGETHER_AT_FIRST = 4
 """The same limit in a pipeline's first run, which cannot be repeated without new servers."""
 ATTEMPTS = 6
-"""A point that nobody has come to in so many trials is given up, and fails the run."""
+"""A point that so many trials have missed is given up, and fails the run. One with many routes gets more trials."""
+FIRST_FROM = 2
+"""A point is armed in a first run after so many misses, once every repeatable scenario that passed it was tried."""
 ALONE_FROM = 3
 """From so many trials on, nothing else is armed beside it."""
 STALLS = ("PostgresClient.apply", "ledger.steps.reached", "MERGE a version")
@@ -71,12 +73,11 @@ class Agenda:
             self.attempts.update(points)
             return scenario, points
 
-    def stall(self, scenario: str, point: Point) -> str | None:
+    def stall(self, line: str, scenario: str, point: Point) -> str | None:
         """Return the step at which to suspend a commit task in the trial that has just taken `point`."""
-        earlier_alone = self.attempts[point] - 1 - ALONE_FROM
-        if scenario != FIRST or point.role != "commit" or earlier_alone < 0:
+        if scenario != FIRST or point.role != "commit" or self.attempts[point] <= ALONE_FROM:
             return None
-        return STALLS[earlier_alone % len(STALLS)]
+        return STALLS[self._missed[point, f"{shape_of(line)}:{FIRST}"] % len(STALLS)]
 
     def give_back(self, outcomes: list[Outcome]) -> None:
         """Those that were not reached go to the end of the line, unless they have been tried often enough."""
@@ -87,7 +88,7 @@ class Agenda:
                 self.todo.remove(point)
                 if outcome.kill is None:
                     self._missed[point, f"{shape_of(outcome.line)}:{outcome.scenario}"] += 1
-                    if self.attempts[point] < ATTEMPTS:
+                    if self.attempts[point] < self._max_attempts(point):
                         self.todo.append(point)
 
     def resume(self, earlier: Iterable[Result]) -> None:
@@ -95,15 +96,20 @@ class Agenda:
         for result in earlier:
             if not result.fired:
                 self.attempts[result.point] = min(self.attempts[result.point] + 1, ALONE_FROM)
+                self._missed[result.point, f"{shape_of(result.line)}:{result.scenario}"] += 1
 
     def leave(self, line: str) -> None:
         """This pipeline takes nothing any more."""
         with self._lock:
             self._lines.discard(line)
 
-    def start_anew(self) -> None:
-        """Note that the servers are new, so that every pipeline has its first run ahead of it."""
+    def start_anew(self, lines: Iterable[str] = ()) -> None:
+        """Note that the servers are new, so that every pipeline has its first run ahead of it.
+
+        Without `lines`, the pipeline that asks first would always get a point, however often it has missed it.
+        """
         self._used.clear()
+        self._lines.update(lines)
 
     def is_done(self) -> bool:
         return not self.todo
@@ -127,13 +133,26 @@ class Agenda:
         }
 
     def _needs_first_run(self, point: Point) -> bool:
-        """Whether only a first run passes the point, or one does and two other trials have missed it."""
-        if not self.catalogue.routes(point, first=False):
+        """Whether only a first run passes the point, or one does and the repeatable scenarios have missed it."""
+        repeatable = self.catalogue.routes(point, first=False)
+        if not repeatable:
             return True
-        return self.attempts[point] >= 2 and bool(self.catalogue.routes(point, first=True))
+        is_missed = self.attempts[point] >= FIRST_FROM and all(self._missed[point, key] for key in repeatable)
+        return is_missed and bool(self.catalogue.routes(point, first=True))
 
     def _routes(self, point: Point) -> dict[str, int]:
-        return self.catalogue.routes(point, first=self._needs_first_run(point))
+        if not self._needs_first_run(point):
+            return self.catalogue.routes(point, first=False)
+        with_stall = self._stall_routes(point) if self.attempts[point] >= ALONE_FROM else {}
+        return self.catalogue.routes(point, first=True) | with_stall
+
+    def _stall_routes(self, point: Point) -> dict[str, int]:
+        """Return the further first runs in which a stall may reach the point, because it adds one repetition."""
+        return self.catalogue.near_misses(point) if point.role == "commit" else {}
+
+    def _max_attempts(self, point: Point) -> int:
+        repeatable = len(self.catalogue.routes(point, first=False))
+        return ATTEMPTS + max(repeatable - FIRST_FROM, 0) + len(STALLS) * len(self._stall_routes(point))
 
     def _scenarios(self, point: Point, line: str) -> dict[str, int]:
         shape = shape_of(line) + ":"
@@ -174,7 +193,7 @@ class Killing:
     def run(self, tell: Callable[[list[Result]], None], deadline: float) -> None:
         """Kill what is to do, as far as it is begun before `deadline`; each pipeline tells its results as they come."""
         self._deadline = deadline
-        self.agenda.start_anew()
+        self.agenda.start_anew(self._field.victims)
         side_by_side(lambda line: self._work(line, tell), self._field.victims)
 
     def _work(self, line: str, tell: Callable[[list[Result]], None]) -> None:
@@ -194,7 +213,7 @@ class Killing:
                     return
                 continue
             scenario, points = taken
-            stall = self.agenda.stall(scenario, points[0])
+            stall = self.agenda.stall(line, scenario, points[0])
             outcomes = Trial(self._field.victims[line], self._field.armoury, scenario, points, stall=stall).run()
             self.agenda.give_back(outcomes)
             tell(self._results.add(outcomes))

@@ -42,6 +42,14 @@ class Point(NamedTuple):
         _, mark, number = self.name.rpartition(" #")
         return int(number) if mark and number.isdigit() else 1
 
+    @property
+    def previous(self) -> Point | None:
+        """The preceding occurrence of the same step, or None for the first."""
+        if self.occurrence == 1:
+            return None
+        name = self.name.rpartition(" #")[0]
+        return Point(name if self.occurrence == 2 else f"{name} #{self.occurrence - 1}", self.side)
+
     def __str__(self) -> str:
         return f"{self.side} {self.name}"
 

@@ -44,6 +44,11 @@ def alone(line: Victim) -> None:
     line.trigger()
 
 
+def idle(line: Victim) -> None:
+    """A run finds no records and is skipped. In the other scenarios, that happens only in a race."""
+    line.trigger()
+
+
 def refused(line: Victim) -> None:
     """The transform refuses once."""
     line.ask("refuse")
@@ -170,7 +175,8 @@ def _working(line: Victim):
 
 
 EVERYWHERE: dict[str, Scenario] = {
-    f.__name__: f for f in (flow, grown, lost, refused, gated, failed, left, late, forgotten, voided, aborted, retried)
+    f.__name__: f
+    for f in (flow, grown, idle, lost, refused, gated, failed, left, late, forgotten, voided, aborted, retried)
 }
 CLEARS: dict[str, Scenario] = {f.__name__: f for f in (revised, released, halved)}
 """Only where deltas are kept, and something is committed."""

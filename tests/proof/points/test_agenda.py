@@ -68,7 +68,7 @@ def test_what_is_passed_once_in_a_lines_life_is_armed_in_every_other_scenario_be
             if taken := agenda.take(line):
                 tried.append(taken[0])
                 agenda.give_back([Outcome(point, taken[0], line, None, None, ())])
-    assert len(tried) == ATTEMPTS and set(tried[:3]) == {"flow", "grown", "alone"}
+    assert len(tried) == ATTEMPTS + 1 and set(tried[:3]) == {"flow", "grown", "alone"}
 
 
 def test_a_pipeline_that_has_left_is_not_waited_for():
@@ -113,10 +113,44 @@ def test_only_an_often_missed_commit_point_of_a_first_run_is_tried_with_each_sta
     agenda = Agenda(Catalogue({point: {f"keyed:{scenario}": 1}}), [point], Random(1))
     stalls = []
     while agenda.take("keyed_1"):
-        stalls.append(agenda.stall(scenario, point))
+        stalls.append(agenda.stall("keyed_1", scenario, point))
         agenda.give_back([Outcome(point, scenario, "keyed_1", None, None, ())])
         agenda.start_anew()
     assert stalls == [*[None] * ALONE_FROM, *alone]
+
+
+def missed_trials(catalogue, point, lines):
+    """Miss the point until it is given up, and return each trial's pipeline, scenario and stall."""
+    agenda, trials = Agenda(catalogue, [point], Random(1)), []
+    while not agenda.is_done():
+        agenda.start_anew(lines)
+        for line in lines:
+            if taken := agenda.take(line):
+                trials.append((line, taken[0], agenda.stall(line, taken[0], point)))
+                agenda.give_back([Outcome(point, taken[0], line, None, None, ())])
+        for line in lines:
+            agenda.leave(line)
+    return trials
+
+
+@pytest.mark.parametrize("count", [3, 8])
+def test_every_repeatable_scenario_is_tried_before_the_first_runs(count):
+    scenarios = [f"scenario_{number}" for number in range(count)]
+    catalogue = Catalogue({POINTS[0]: {f"connect:{name}": 1 for name in ("first", *scenarios)}})
+    tried = [scenario for _, scenario, _ in missed_trials(catalogue, POINTS[0], ["connect_1"])]
+    assert sorted(tried[:count]) == scenarios and tried[count:] == ["first"] * 4
+
+
+@pytest.mark.parametrize(("name", "previous"), [("step #3", "step #2"), ("step #2", "step")])
+@pytest.mark.parametrize("lines", [["sending", "keyed_1", "direct"], ["direct", "keyed_1", "sending"]])
+def test_a_step_repeated_by_chance_is_also_stalled_where_one_repetition_is_missing(name, previous, lines):
+    point = Point(f"commit: {name}", "after")
+    earlier = {"sending:first": 1, "direct:first": 1, "keyed:first": 2, "direct:flow": 5}
+    catalogue = Catalogue({point: {"sending:first": 1}, Point(f"commit: {previous}", "after"): earlier})
+    trials = missed_trials(catalogue, point, lines)
+    assert trials[:ALONE_FROM] == [("sending", "first", None)] * ALONE_FROM
+    assert trials[ALONE_FROM:][: len(STALLS)] == [("keyed_1", "first", stall) for stall in STALLS]
+    assert len(trials) == ATTEMPTS + len(STALLS) and all(line != "direct" for line, _, _ in trials)
 
 
 @pytest.mark.parametrize("command_first", [True, False])
