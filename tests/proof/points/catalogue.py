@@ -60,7 +60,7 @@ class Catalogue:
         return {key: count for key, count in self.reached[point].items() if key.endswith(f":{FIRST}") == first}
 
     def near_misses(self, point: Point) -> dict[str, int]:
-        """Return the first runs that never reached a repeated step, but most often came within one repetition of it."""
+        """Return the first runs that most often passed a step's preceding occurrence, unless they also passed it."""
         previous = self.reached.get(point.previous, {}) if point.previous else {}
         counts = {key: count for key, count in previous.items() if key.endswith(f":{FIRST}")}
         most = max(counts.values(), default=0)

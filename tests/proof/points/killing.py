@@ -53,6 +53,7 @@ class Agenda:
     """The pipelines that have run on the current servers."""
     _missed: Counter[tuple[Point, str]] = field(default_factory=Counter)
     """{(point, "shape:scenario"): how often nobody came to it there}."""
+    _stalled: Counter[Point] = field(default_factory=Counter)
 
     def take(self, line: str) -> tuple[str, list[Point]] | None:
         """The scenario that a pipeline is to go through next, and the points that are armed there; None if none is."""
@@ -73,11 +74,13 @@ class Agenda:
             self.attempts.update(points)
             return scenario, points
 
-    def stall(self, line: str, scenario: str, point: Point) -> str | None:
+    def stall(self, scenario: str, point: Point) -> str | None:
         """Return the step at which to suspend a commit task in the trial that has just taken `point`."""
         if scenario != FIRST or point.role != "commit" or self.attempts[point] <= ALONE_FROM:
             return None
-        return STALLS[self._missed[point, f"{shape_of(line)}:{FIRST}"] % len(STALLS)]
+        with self._lock:
+            self._stalled[point] += 1
+            return STALLS[(self._stalled[point] - 1) % len(STALLS)]
 
     def give_back(self, outcomes: list[Outcome]) -> None:
         """Those that were not reached go to the end of the line, unless they have been tried often enough."""
@@ -123,6 +126,9 @@ class Agenda:
 
         What a pipeline passes only once in its life it passes nowhere else again, however often it is asked.
         """
+        if point.role == "trigger" and any(p.role == "trigger" for p in self._taken):
+            # It takes the waits of every pipeline with it, and half a minute to come back.
+            return {}
         shapes = {shape_of(other) for other in self._lines}
         keys = [key for key in self._routes(point) if key.partition(":")[0] in shapes]
         least = min((self._missed[point, key] for key in keys), default=0)
@@ -143,8 +149,11 @@ class Agenda:
     def _routes(self, point: Point) -> dict[str, int]:
         if not self._needs_first_run(point):
             return self.catalogue.routes(point, first=False)
-        with_stall = self._stall_routes(point) if self.attempts[point] >= ALONE_FROM else {}
-        return self.catalogue.routes(point, first=True) | with_stall
+        # Each further route gets every stall, and then the point's own routes share them.
+        untried = sorted(self._stall_routes(point).items())[self._stalled[point] // len(STALLS) :]
+        if untried and self.attempts[point] >= ALONE_FROM:
+            return dict(untried[:1])
+        return self.catalogue.routes(point, first=True)
 
     def _stall_routes(self, point: Point) -> dict[str, int]:
         """Return the further first runs in which a stall may reach the point, because it adds one repetition."""
@@ -156,9 +165,6 @@ class Agenda:
 
     def _scenarios(self, point: Point, line: str) -> dict[str, int]:
         shape = shape_of(line) + ":"
-        if point.role == "trigger" and any(p.role == "trigger" for p in self._taken):
-            # It takes the waits of every pipeline with it, and half a minute to come back.
-            return {}
         if line in self._used and self._needs_first_run(point):
             return {}
         by = self._routes(point)
@@ -213,7 +219,7 @@ class Killing:
                     return
                 continue
             scenario, points = taken
-            stall = self.agenda.stall(line, scenario, points[0])
+            stall = self.agenda.stall(scenario, points[0])
             outcomes = Trial(self._field.victims[line], self._field.armoury, scenario, points, stall=stall).run()
             self.agenda.give_back(outcomes)
             tell(self._results.add(outcomes))

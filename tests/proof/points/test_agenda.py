@@ -113,7 +113,7 @@ def test_only_an_often_missed_commit_point_of_a_first_run_is_tried_with_each_sta
     agenda = Agenda(Catalogue({point: {f"keyed:{scenario}": 1}}), [point], Random(1))
     stalls = []
     while agenda.take("keyed_1"):
-        stalls.append(agenda.stall("keyed_1", scenario, point))
+        stalls.append(agenda.stall(scenario, point))
         agenda.give_back([Outcome(point, scenario, "keyed_1", None, None, ())])
         agenda.start_anew()
     assert stalls == [*[None] * ALONE_FROM, *alone]
@@ -126,7 +126,7 @@ def missed_trials(catalogue, point, lines):
         agenda.start_anew(lines)
         for line in lines:
             if taken := agenda.take(line):
-                trials.append((line, taken[0], agenda.stall(line, taken[0], point)))
+                trials.append((line, taken[0], agenda.stall(taken[0], point)))
                 agenda.give_back([Outcome(point, taken[0], line, None, None, ())])
         for line in lines:
             agenda.leave(line)
@@ -151,6 +151,29 @@ def test_a_step_repeated_by_chance_is_also_stalled_where_one_repetition_is_missi
     assert trials[:ALONE_FROM] == [("sending", "first", None)] * ALONE_FROM
     assert trials[ALONE_FROM:][: len(STALLS)] == [("keyed_1", "first", stall) for stall in STALLS]
     assert len(trials) == ATTEMPTS + len(STALLS) and all(line != "direct" for line, _, _ in trials)
+
+
+@pytest.mark.parametrize("repeatable", [{}, {"keyed:flow": 1}, {"keyed:flow": 1, "direct:flow": 1, "sending:flow": 1}])
+def test_a_point_of_several_first_runs_gets_every_stall(repeatable):
+    catalogue = Catalogue({POINTS[8]: {"sending:first": 1, "keyed:first": 2, "direct:first": 1} | repeatable})
+    trials = missed_trials(catalogue, POINTS[8], ["sending", "keyed_1", "direct"])
+    assert {stall for _, _, stall in trials} == {None, *STALLS}
+
+
+def test_a_pipeline_waits_for_a_trigger_point_that_another_has_armed():
+    point = Point("trigger: step", "before")
+    agenda = Agenda(Catalogue({point: {"chained:flow": 1, "keyed:flow": 1}}), [point], Random(1))
+    assert agenda.take("chained") == ("flow", [point])
+    assert agenda.take("keyed_1") is None and agenda.can_come("keyed_1")
+    agenda.give_back([Outcome(point, "flow", "chained", None, None, ())])
+    assert agenda.take("keyed_1") == ("flow", [point])
+
+
+def test_only_one_trigger_point_is_armed_at_a_time():
+    points = [Point(f"trigger: step {number}", "before") for number in range(2)]
+    agenda = Agenda(Catalogue({point: {"connect:flow": 1} for point in points}), list(points), Random(1))
+    assert agenda.take("connect_1") == ("flow", points[:1])
+    assert agenda.take("connect_2") is None
 
 
 @pytest.mark.parametrize("command_first", [True, False])
