@@ -793,7 +793,7 @@ class Operator(Deployment):
         if kind == "Table":
             store.site.warehouse.execute(f"alter table if exists {store.name} alter {column} type numeric{size}")
         elif kind == "SqlTable":
-            store.site.mariadb.execute(f"alter table if exists {store.name} modify {column} decimal{size}")
+            store.widen(column, size)
         elif kind in ("DeltaLake", "Iceberg"):
             self.clear_store(name)
         (self.attach_anew if kind.endswith(("files", "DeltaLake", "Iceberg")) else self.attach)(name)

@@ -36,7 +36,7 @@ from .records import CITIES, Row
 
 FOREIGN = {"customer": "owner", "city": "Zoë", "amount": Decimal("7.25")}
 """The row of a table that existed before the pipeline."""
-_FOREIGN_TABLE = pa.Table.from_pylist(
+FOREIGN_TABLE = pa.Table.from_pylist(
     [FOREIGN], pa.schema({"customer": pa.string(), "city": pa.string(), "amount": pa.decimal128(12, 2)})
 )
 
@@ -152,6 +152,11 @@ class MariaDbTable(Store):
         self._cursor.execute(f"create table {self.name} (customer {text}, city {text}, amount decimal(12,2))")
         self._cursor.execute(f"insert into {self.name} values (%(customer)s, %(city)s, %(amount)s)", FOREIGN)
 
+    def widen(self, column, size):
+        # MySQL has no ALTER TABLE IF EXISTS.
+        if self._exists(self.name):
+            self._cursor.execute(f"alter table {self.name} modify {column} decimal{size}")
+
     def _exists(self, table):
         return self._cursor.execute("show tables like %s", [table])
 
@@ -198,7 +203,7 @@ class FileTree(Directory):
 
     def create_foreign(self):
         (self.path / "data").mkdir(parents=True)
-        pq.write_table(_FOREIGN_TABLE, self.path / "data" / "owner.parquet")
+        pq.write_table(FOREIGN_TABLE, self.path / "data" / "owner.parquet")
 
     def vacuum(self):
         for path in list(self.path.glob("_ratchet/staging/**/*.parquet")):
@@ -213,7 +218,7 @@ class DeltaLakeTable(Directory):
         DeltaTable(self.path).delete(f"_txid in ({', '.join(map(str, txids))})")
 
     def create_foreign(self):
-        write_deltalake(self.path, _FOREIGN_TABLE)
+        write_deltalake(self.path, FOREIGN_TABLE)
 
     def compact(self):
         DeltaTable(self.path).optimize.compact()
@@ -241,7 +246,7 @@ class IcebergTable(Directory):
 
     def create_foreign(self):
         self.site.catalog.create_namespace_if_not_exists("lake")
-        self.site.catalog.create_table(self.identifier, _FOREIGN_TABLE.schema).append(_FOREIGN_TABLE)
+        self.site.catalog.create_table(self.identifier, FOREIGN_TABLE.schema).append(FOREIGN_TABLE)
 
     def compact(self):
         table = self._table()

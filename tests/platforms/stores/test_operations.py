@@ -13,7 +13,7 @@ from tests.ledger.destinations.direct import FilesHome
 from tests.operations.machine import run_sequence
 from tests.operations.servers import Servers
 from tests.operations.specs import DESTINATIONS, DIRECT
-from tests.operations.stores import Store
+from tests.operations.stores import FOREIGN_TABLE, Store
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(600)]
 
@@ -65,6 +65,9 @@ class AzureDeltaLake(AzureStore):
 
     def delete(self, txids):
         self.where.delta().delete(f"_txid in ({', '.join(map(str, txids))})")
+
+    def create_foreign(self):
+        self.where.write(FOREIGN_TABLE)
 
     def compact(self):
         self.where.delta().optimize.compact()
