@@ -3,11 +3,14 @@
 import gc
 import importlib
 import os
+import subprocess
 import sys
+import time
 
 import pytest
 
 from ratchet.spark import workers
+from tests.until import until
 
 
 @pytest.fixture
@@ -25,6 +28,7 @@ def test_a_file_that_was_loaded_and_not_touched_since_is_not_changed(module):
 def test_a_file_that_was_replaced_by_one_of_an_older_time_is_changed(module, tmp_path):
     before = os.stat(module.__file__).st_ctime_ns + 1
     assert not workers.changed_since(before)
+    until("the file system's clock has advanced", lambda: workers._now() >= before)
     (tmp_path / "other").write_text("RATE = 8")
     os.utime(tmp_path / "other", (0, 0))
     (tmp_path / "other").rename(module.__file__)
@@ -38,8 +42,16 @@ def test_a_file_that_is_gone_is_changed(module):
 
 
 def test_the_age_of_this_process_is_that_since_its_start():
-    began = workers._now() - workers._age()
-    assert 0 < workers._now() - began < 3600 * 10**9
+    program = """
+import time
+first_statement = time.monotonic_ns()
+from ratchet.spark import workers
+print(time.monotonic_ns() - first_statement, workers._age())
+"""
+    launched = time.monotonic_ns()
+    running, age = map(int, subprocess.check_output([sys.executable, "-c", program]).split())
+    tick = 10**9 // os.sysconf("SC_CLK_TCK")
+    assert running <= age <= time.monotonic_ns() - launched + 2 * tick
 
 
 @pytest.mark.parametrize("is_new", [True, False])
