@@ -13,7 +13,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 from psycopg import sql
-from pyspark.logger import PySparkLogger
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 from structlog.testing import capture_logs
@@ -26,10 +25,10 @@ from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.failures import errors_recorded, last_error
 from ratchet.protocol.process import process_slice
-from ratchet.spark.failure import CONNECT_LOGGER
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.values.withheld import kept_out
 
+from .logs import capture_pyspark_logs
 from .rig import SINK, Rig, spec_of
 
 TEXT, NUMBER = "S3NT1NEL", 734120995
@@ -270,13 +269,7 @@ def leaks(said: str) -> list[str]:
 @pytest.mark.parametrize("name", [pytest.param(name, marks=() if name in QUICK else pytest.mark.all) for name in CASES])
 def test_no_value_of_a_private_pipeline_is_kept_or_said(rig, name, caplog, monkeypatch):
     caplog.set_level(logging.DEBUG, "ratchet")
-    for of in ("SQL", "DataFrame"):
-        # PySpark's own, which write to stderr whatever else is set.
-        monkeypatch.setattr(PySparkLogger.getLogger(f"{of}QueryContextLogger"), "handlers", [caplog.handler])
-    # As in a task of Airflow's, whose set-up of logging lets every logger speak.
-    connect = PySparkLogger.getLogger(CONNECT_LOGGER)
-    monkeypatch.setattr(connect, "disabled", False)
-    monkeypatch.setattr(connect, "handlers", [caplog.handler])
+    capture_pyspark_logs(caplog, monkeypatch)
     said = everything_said(rig, CASES[name], private=True) + caplog.text
     assert CASES[name].told in said, "\n".join(said.splitlines()[:60])
     found = leaks(said.replace(f"{TEXT}a", "column"))

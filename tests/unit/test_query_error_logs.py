@@ -2,17 +2,17 @@
 
 import pytest
 from pyspark.errors.exceptions.connect import AnalysisException, DataFrameQueryContext, SQLQueryContext
-from pyspark.logger import PySparkLogger
 from pyspark.sql.connect.proto import FetchErrorDetailsResponse
 
 from ratchet.errors import TransformError
 from ratchet.spark.failure import explained
+from tests.spark.logs import capture_pyspark_logs
 
 
 @pytest.mark.parametrize("context", [SQLQueryContext, DataFrameQueryContext])
 @pytest.mark.parametrize(("level", "private", "dumps"), [(None, False, 0), ("error", False, 1), ("error", True, 0)])
 def test_dump_appears_only_on_request(context, level, private, dumps, caplog, monkeypatch):
-    monkeypatch.setattr(PySparkLogger.getLogger(f"{context.__name__}Logger"), "handlers", [caplog.handler])
+    capture_pyspark_logs(caplog, monkeypatch)
     monkeypatch.delenv("SPARK_CONNECT_LOG_LEVEL", raising=False)
     if level:
         monkeypatch.setenv("SPARK_CONNECT_LOG_LEVEL", level)
