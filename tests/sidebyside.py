@@ -10,10 +10,12 @@ from functools import cache
 from pathlib import Path, PurePath
 
 import pytest
+import pytest_timeout
 from xdist.scheduler import LoadScopeScheduling
 from xdist.workermanage import WorkerController
 
 from .selection import keep_only
+from .until import DEADLINE_FACTOR
 
 FAULTS, ACCEPTANCE, SPARK = "tests/proof/faults", "tests/acceptance", "tests/spark"
 SHARED_SERVERS = (
@@ -91,6 +93,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> ByServers:
     return ByServers(config, log)  # pyright: ignore[reportArgumentType]
+
+
+def pytest_timeout_set_timer(item: pytest.Item, settings: pytest_timeout.Settings) -> bool:
+    return pytest_timeout.pytest_timeout_set_timer(item, settings._replace(timeout=settings.timeout * DEADLINE_FACTOR))
 
 
 @pytest.hookimpl(trylast=True)
