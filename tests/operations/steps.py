@@ -321,6 +321,9 @@ class Operator(Deployment):
         """Whether none of the documented replay limits applies."""
         return all(map(self._is_available, {txid, *self.oracle.overriding(txid)})) and self.oracle.is_revisable()
 
+    def _may_fill(self, txid: int) -> bool:
+        return bool(self.oracle.repairs(txid)) or all(map(self._is_available, self.oracle.overriding(txid)))
+
     def _is_available(self, txid: int) -> bool:
         return self.is_retained(txid) and self.oracle.is_readable(txid)
 
@@ -335,8 +338,7 @@ class Operator(Deployment):
             preview, replay.ask, txid, txid, may_refuse=not self.can_revise(txid), offsets=self.kafka_offsets, **options
         )
         assert self.oracle.is_readable(txid), "a replay of deleted records was queued"
-        is_safe = self.oracle.repairs(txid) or all(map(self._is_available, self.oracle.overriding(txid)))
-        assert is_safe, "a replay was queued whose rows an unfillable gap may override"
+        assert self._may_fill(txid), "a replay was queued whose rows an unfillable gap may override"
         return self._revise(txid, False, then, preview)
 
     def replay_with_loss(self, txid: int, then: str = "run") -> bool:
@@ -440,8 +442,11 @@ class Operator(Deployment):
             is_limited = is_limited or not all(map(self.can_revise, self.db.kept.unmeasured))
             is_limited = is_limited or any(map(self.oracle.has_undecodable_rows, self.db.kept.unmeasured))
             may_fail = is_limited or self._run_may_fail() or not all(link.attached for link in self.db.links.values())
+            unsafe, earlier = {txid for txid in covered if not self._may_fill(txid)}, begun | self.db.commits
             with self._refusal(may_fail):
                 outcome = self.run_backfill(day, since)
+            filled = unsafe & {txid for txid, _ in self.db.commits - earlier}
+            assert not filled, f"the backfill replayed {filled}, whose rows an unfillable gap may override"
             may_fail = may_fail or any(txid in covered for txid, _ in self.stopped)
             check_recommendations(self, "\n".join(outcome.lines))
             self.trace.append(f"#   {' '.join(outcome.lines)}")

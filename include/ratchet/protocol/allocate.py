@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 
 from sqlalchemy import Connection
@@ -23,6 +23,7 @@ from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.offsets.generations import Known
 from ratchet.protocol.pause import why_paused
 from ratchet.protocol.plan import anchor, check_readable, course_of, cut, plan, store, store_cut, taken_by
+from ratchet.protocol.retained_offsets import RetainedOffsets
 from ratchet.protocol.sizing import Capacity
 from ratchet.protocol.tombstones import Observation
 from ratchet.source.offsets import TopicOffsets
@@ -46,6 +47,8 @@ class RunLimits:
     """Whether the run takes only work that its request needs."""
     busy: tuple[Claim, ...] = ()
     """The claims that the run is working on while it asks for more."""
+    retained: RetainedOffsets = field(default_factory=RetainedOffsets)
+    """The records that Kafka still has, which limit the replays that may fill a keyed sink."""
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Protocol
 
-from sqlalchemy import Connection, func
+from sqlalchemy import Connection
 
 from ratchet.errors import (
     Fenced,
@@ -24,7 +24,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Binding, Line, Replay, Transaction
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import lock_pipeline, move, newest_revision, read_transaction
+from ratchet.ledger.transactions import lock_pipeline, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, clause, counted, utc
 from ratchet.protocol import backlog, claims, cutoffs, decoders, due, halts, offline, replays, sizing, tombstones
 from ratchet.protocol.allocate import (
@@ -43,6 +43,7 @@ from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.offsets import generations
 from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.plan import end_of_interval, voted_and_gone
+from ratchet.protocol.retained_offsets import OffsetsNeeded
 from ratchet.protocol.revise import revise
 from ratchet.protocol.row_limits import ConnectionOf
 from ratchet.protocol.turns import waits_for
@@ -107,6 +108,29 @@ def begin(
         max_records, interval_end if spec.plan == "interval" else None, due.is_tracked(spec) and not drains
     )
     wants = replace(wants, replay_first=replay_first, for_request=for_request, busy=busy)
+    while True:
+        try:
+            return _begin(
+                ledger, spec, run, kafka_offsets, is_active, wants, record_size, offsets_at, connection_of, dry_run
+            )
+        except OffsetsNeeded as needed:
+            topics = needed.topics
+        wants = replace(wants, retained=wants.retained.fetch(kafka_offsets, topics))
+
+
+def _begin(
+    ledger: Ledger,
+    spec: Pipeline,
+    run: Run,
+    kafka_offsets: KafkaOffsets,
+    is_active: IsActive,
+    wants: RunLimits,
+    record_size: sizing.RecordSize | None,
+    offsets_at: backlog.OffsetsAt | None,
+    connection_of: ConnectionOf | None,
+    dry_run: bool,
+) -> Begun | Skipped:
+    max_records, for_request, busy = wants.max_records, wants.for_request, wants.busy
     kafka: OffsetsResponse | None = None
     while True:
         # Step 1: ask Airflow, and in the second round Kafka, without a lock: never while holding one.
@@ -217,14 +241,16 @@ def _decide(
     abort_overdue(conn, spec.name)
     if wants.for_request:
         return _for_request(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True), kafka, wants)
-    found = _resume(conn, spec, line, run, kafka)
+    found = _resume(conn, spec, line, run, wants, kafka)
     if not found and wants.replay_first:
         # An abandoned load may be waiting for Kafka.
-        found = _kept_revision(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True), in_order=True)
-    found = found or _adopt(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True), kafka)
+        found = _kept_revision(
+            conn, spec, line, run, wants, lambda dag, run: asked.get((dag, run), True), in_order=True
+        )
+    found = found or _adopt(conn, spec, line, run, wants, lambda dag, run: asked.get((dag, run), True), kafka)
     if found:
         return found
-    if wants.replay_first and (queued := replays.begin_next(conn, spec, line, run)[0]):
+    if wants.replay_first and (queued := replays.begin_next(conn, spec, line, run, wants.retained)[0]):
         return _replayed(conn, spec, *queued)
     found = allocate_next(conn, spec, line, run, kafka if kafka and kafka.can_plan else None, wants)
     return found if isinstance(found, Begun | OffsetsRequest) else _replay(conn, spec, run, wants, found)
@@ -243,7 +269,7 @@ def _replay(
     line = lock_pipeline(conn, spec.name)
     if line is None or wants.interval_end is not None or wants.for_request:
         return nothing
-    begun, lost = replays.begin_next(conn, spec, line, run, without_kafka=without_kafka)
+    begun, lost = replays.begin_next(conn, spec, line, run, wants.retained, without_kafka=without_kafka)
     if begun is None and isinstance(nothing, Skipped):
         return replace(nothing, message="; ".join((nothing.message, *lost)))
     if begun is None:
@@ -265,20 +291,27 @@ def _instead_of_load(
     line = lock_pipeline(conn, spec.name)
     if line is None or claims.binding_of(conn, run):
         return None
-    begun = _kept_revision(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True))
+    begun = _kept_revision(conn, spec, line, run, wants, lambda dag, run: asked.get((dag, run), True))
     return begun and replace(begun, message=f"{begun.message}; no new records can be loaded: {error}")
 
 
 def _kept_revision(
-    conn: Connection, spec: Pipeline, line: Line, run: Run, is_active: IsActive, *, in_order: bool = False
+    conn: Connection,
+    spec: Pipeline,
+    line: Line,
+    run: Run,
+    wants: RunLimits,
+    is_active: IsActive,
+    *,
+    in_order: bool = False,
 ) -> Begun | None:
     """Adopt or start a revision of kept records. With `in_order`, it does not overtake other queued entries."""
-    if isinstance(adopted := _adopt(conn, spec, line, run, is_active, None, only_kept=True), Begun):
+    if isinstance(adopted := _adopt(conn, spec, line, run, wants, is_active, None, only_kept=True), Begun):
         return adopted
     entry = replays.next_due(conn, spec.name, without_kafka=not in_order)
     if entry is None or not offline.is_kept(conn, spec.name, entry.txid):
         return None
-    queued, given_up = replays.begin_next(conn, spec, line, run, without_kafka=not in_order)
+    queued, given_up = replays.begin_next(conn, spec, line, run, wants.retained, without_kafka=not in_order)
     return queued and _replayed(conn, spec, *queued, *given_up)
 
 
@@ -313,17 +346,17 @@ def _for_request(
         return _new_work(conn, spec, line, run, kafka, wants, request)
     for row in held:
         if row.clear_number < run.clear_number:
-            return _taken(conn, spec, line, row, run, kafka, "resumed", "resumed after a clear", afresh=True)
+            return _taken(conn, spec, line, row, run, wants, kafka, "resumed", "resumed after a clear", afresh=True)
         is_waiting = row.state == State.PREPARED and not row.revision and waits_for(conn, line, row.txid)
         if not row.claim_ended and not is_waiting:
             return build_result(conn, spec, row.token, "resumed", "assigned to this run")
     if claims.unclaimed(conn, spec) and (kept := offline.kept_among(conn, spec.name, request.txids)):
         # Other abandoned work may fail for as long as Kafka is unavailable.
-        if adopted := _adopt(conn, spec, line, run, is_active, kafka, request, only_kept=True):
+        if adopted := _adopt(conn, spec, line, run, wants, is_active, kafka, request, only_kept=True):
             return adopted
-        if queued := replays.begin_next(conn, spec, line, run, txids=sorted(kept))[0]:
+        if queued := replays.begin_next(conn, spec, line, run, wants.retained, txids=sorted(kept))[0]:
             return _replayed(conn, spec, *queued)
-    if adopted := _adopt(conn, spec, line, run, is_active, kafka, request):
+    if adopted := _adopt(conn, spec, line, run, wants, is_active, kafka, request):
         return adopted
     return _new_work(conn, spec, line, run, kafka, wants, request)
 
@@ -337,14 +370,14 @@ def _new_work(
     wants: RunLimits,
     request: Request,
 ) -> Begun | Skipped | RatchetError | OffsetsRequest:
-    if queued := replays.begin_next(conn, spec, line, run, txids=request.txids)[0]:
+    if queued := replays.begin_next(conn, spec, line, run, wants.retained, txids=request.txids)[0]:
         return _replayed(conn, spec, *queued)
     loaded = load_for(conn, spec, line, run, kafka if kafka and kafka.can_plan else None, wants, request)
     return loaded or Skipped(Skip.REQUEST_WAITS, f"{spec.name}: no work is available for run {run} yet")
 
 
 def _resume(
-    conn: Connection, spec: Pipeline, line: Line, run: Run, kafka: OffsetsResponse | None
+    conn: Connection, spec: Pipeline, line: Line, run: Run, wants: RunLimits, kafka: OffsetsResponse | None
 ) -> Begun | Skipped | RatchetError | OffsetsRequest | None:
     """What this run has begun before: the same again when Airflow repeats it; after a clear, the rest or a revision."""
     mine = claims.binding_of(conn, run)
@@ -361,13 +394,13 @@ def _resume(
     where = f"{spec.name}: transaction {before.txid}"
     is_mine = (original.dag_id, original.run_id) == (run.dag_id, run.run_id)
     if newest.revision and newest.is_unfinished and (newest.dag_id, newest.run_id) == (run.dag_id, run.run_id):
-        return _taken(conn, spec, line, newest, run, kafka, "resumed", "resumed after a clear", afresh=True)
+        return _taken(conn, spec, line, newest, run, wants, kafka, "resumed", "resumed after a clear", afresh=True)
     if original.state == State.VOIDED:
         return Skipped(Skip.VOIDED, f"{where} is voided: {original.reason}")
     if original.state != State.COMMITTED:
         if not is_mine and not original.claim_ended:
             return Skipped(Skip.ADOPTED, f"{where} was adopted by run {original.run_id}, which is processing it")
-        return _taken(conn, spec, line, original, run, kafka, "resumed", "resumed after a clear", afresh=True)
+        return _taken(conn, spec, line, original, run, wants, kafka, "resumed", "resumed after a clear", afresh=True)
     if not is_mine:
         return _committed_by_another(where, original, Eligibility(conn, spec, line))
     if replays.is_in_progress(conn, spec.name, besides=before.txid) or _is_requested(conn, newest):
@@ -380,7 +413,17 @@ def _resume(
         claims.bind(conn, run, original.token)
         return _waits(conn, line, before.txid)
     asked_code, late, accept_loss = replays.dequeue(conn, spec.name, before.txid)
-    claim = revise(conn, spec, line, before.txid, run, asked_code=asked_code, late=late, accept_loss=accept_loss)
+    claim = revise(
+        conn,
+        spec,
+        line,
+        before.txid,
+        run,
+        asked_code=asked_code,
+        late=late,
+        accept_loss=accept_loss,
+        retained=wants.retained,
+    )
     why = (
         f"replaying with code version {spec.code_hash} to replace the result committed at {utc(original.committed_at)}"
     )
@@ -447,6 +490,7 @@ def _adopt(
     spec: Pipeline,
     line: Line,
     run: Run,
+    wants: RunLimits,
     is_active: IsActive,
     kafka: OffsetsResponse | None,
     request: Request | None = None,
@@ -470,7 +514,7 @@ def _adopt(
             if row.revision:
                 continue
             return None
-        found = _taken(conn, spec, line, row, run, kafka, "adopted", f"adopted from run {lost_by}")
+        found = _taken(conn, spec, line, row, run, wants, kafka, "adopted", f"adopted from run {lost_by}")
         if not isinstance(found, NotRevisable):
             return found
     return None
@@ -482,6 +526,7 @@ def _taken(
     line: Line,
     row: Transaction,
     run: Run,
+    wants: RunLimits,
     kafka: OffsetsResponse | None,
     how: How,
     why: str,
@@ -493,6 +538,12 @@ def _taken(
     Then the votes that stand are their last copy: whoever has that code can still commit them. A revision is given up:
     the old result stays.
     """
+    if row.revision and row.releases is None and (row.code_hash != spec.code_hash or row.state == State.ABORTED):
+        try:
+            Eligibility(conn, spec, line, wants.retained, selected=[row.txid], is_run=True).check_restart(row.txid)
+        except NotRevisable as error:
+            claims.give_up(conn, row, who=str(run), why=str(error).removeprefix(f"{spec.name}: "))
+            return error
     # The records of a release are in the ledger.
     needs_kafka = row.releases is None and row.state in (State.OPEN, State.PREPARED)
     needs_kafka = needs_kafka and not (row.revision and offline.is_kept(conn, spec.name, row.txid))
@@ -510,8 +561,7 @@ def _taken(
         )
         if gone and row.revision:
             why = f"{said} {gone} for reprocessing"
-            now = func.clock_timestamp()
-            move(conn, row, State.ABORTED, who=str(run), why=why, reason=why, halted_at=now, claim_ended=True)
+            claims.give_up(conn, row, who=str(run), why=why)
             return NotRevisable(f"{spec.name}: {clause(why)}; the replay was given up and the previous result remains")
         if not gone and row.state == State.PREPARED and tombstones.overdue(conn, spec, row):
             return TombstonesLost(

@@ -284,6 +284,17 @@ def end(conn: Connection, spec: Pipeline, row: Transaction, *, who: str, why: st
     return ended
 
 
+def give_up(conn: Connection, row: Transaction, *, who: str, why: str) -> None:
+    """Stop an unfinished revision that cannot continue. The caller holds the pipeline's lock."""
+    row = read_transaction(conn, row.pipeline, row.txid, row.revision, lock=True)
+    if row.state != State.ABORTED:
+        move(conn, row, State.ABORTED, who=who, why=why, reason=why, halted_at=NOW, claim_ended=True)
+        return
+    guarded = update(transactions).where(is_row(row), transactions.c.claim == row.claim)
+    conn.execute(guarded.values(reason=why, halted_at=NOW, claim_ended=True))
+    history.record(conn, row, who=who, move="halt", detail={"claim": row.claim, "state": row.state, "why": why})
+
+
 @Prebuilt
 def _end_claim(pipeline: Param, txid: Param, revision: Param, claim: Param) -> Executable:
     return update_row(pipeline, txid, revision).where(

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
+from typing import Any
 
-from sqlalchemy import Connection, Executable, case, func, select
+from sqlalchemy import Connection, Executable, Select, case, func, or_, select, tuple_
 
 from ratchet.errors import NotRevisable, RecordsLost, ReplayLoss, TopicChanged
 from ratchet.ledger import letters, record_erasures, steps, topic_rows
@@ -15,6 +16,7 @@ from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import events, losses, ranges, slices, topics, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.topics import LineTopic
 from ratchet.ledger.transactions import is_newest, is_unfinished, read_transaction
 from ratchet.protocol import fills, offline, repair, tombstones
 from ratchet.protocol.applied import are_applied, newest_whole
@@ -85,7 +87,8 @@ class Eligibility:
 
     Kafka is contacted at most once, through `offsets`, and only if the ledger allows some replay whose records are
     not kept. `selected` has the transactions that are replayed together; by default, all others are assumed to be
-    replayed too.
+    replayed too. `is_run` means that `offsets` has the connection of the pipeline's jobs, so a topic that it lacks
+    cannot be read. A command may just be connected to another cluster.
     """
 
     def __init__(
@@ -95,8 +98,10 @@ class Eligibility:
         line: Line,
         offsets: Offsets | None = None,
         selected: Sequence[int] | None = None,
+        *,
+        is_run: bool = False,
     ):
-        self.selected = selected
+        self.selected, self._is_run = selected, is_run
         self.conn, self.spec, self.line, self._offsets = conn, spec, line, offsets
         self._has_offsets = self._saw_kept = self._saw_unkept = False
 
@@ -141,6 +146,10 @@ class Eligibility:
     def check_start(self, txid: int) -> None:
         """Raise NotRevisable unless a replay can start. Its job checks that Kafka has the records."""
         self._raise(self._first([txid], *self._rules(), self._unreadable, self._overridden))
+
+    def check_restart(self, txid: int) -> None:
+        """Raise NotRevisable unless a replay can start over. Its spec may have gained a sink since `check_start`."""
+        self._raise(self._first([txid], self._overridden))
 
     def check_commit(self, txid: int) -> None:
         """Raise NotRevisable unless a replay that has read its records can commit."""
@@ -357,28 +366,33 @@ class Eligibility:
             self._saw_kept = True
             return
         self._saw_unkept = True
-        r, lost = ranges.c, losses.c
-        is_recreated = topics.c.topic_id.not_in([each.topic_id for each in self.line.topics])
-        beginning = case(self._beginning, value=r.partition, else_=0) if self._beginning else 0
-        deleted_until = case((is_recreated, r.until_offset), else_=func.least(beginning, r.until_offset))
+        problem = f"{Reason.DELETED.value}; {_REMAINS}. {retention_advice(self.spec)}"
+        for txid in self.conn.scalars(self._select_deleted().where(is_selected(ranges.c.txid, txids))):
+            yield txid, Reason.DELETED, f"transaction {txid}: {problem}"
+
+    def _select_deleted(self) -> Select[Any]:
+        """Build a query for the transactions with records that are neither kept nor in Kafka."""
+        r, lost, offsets = ranges.c, losses.c, self._retained
+        existing = [each for each in self.line.topics if not offsets or _has_topic(offsets, each)]
+        is_gone = tuple_(topics.c.topic, topics.c.topic_id).not_in([(each.name, each.topic_id) for each in existing])
+        beginning = case(offsets.beginning, value=r.partition, else_=0) if offsets and offsets.beginning else 0
+        deleted_until = case((is_gone, r.until_offset), else_=func.least(beginning, r.until_offset))
         # A replay does not read the offsets whose loss was accepted.
         same = (lost[name] == r[name] for name in ("pipeline", "txid", "source", "partition"))
         accepted = select(func.coalesce(func.max(lost.until_offset), 0)).where(*same).scalar_subquery()
         query = select(r.txid).distinct().join(topics, topic_rows.is_of(ranges))
-        query = query.where(r.pipeline == self.spec.name, is_selected(r.txid, txids))
-        query = query.where(~offline.has_manifest(self.spec.name, r.txid))
-        for txid in self.conn.scalars(query.where(r.from_offset < deleted_until, accepted < deleted_until)):
-            yield (
-                txid,
-                Reason.DELETED,
-                f"transaction {txid}: {Reason.DELETED.value}; {_REMAINS}. {retention_advice(self.spec)}",
-            )
+        query = query.where(r.pipeline == self.spec.name, ~offline.has_manifest(self.spec.name, r.txid))
+        return query.where(r.from_offset < deleted_until, accepted < deleted_until)
 
     def _overridden(self, txids: Sequence[int]) -> _Findings:
-        for fill, unfillable, omitted in self._fills:
+        for fill in self._fills:
+            filling = [txid for txid in txids if txid in fill.txids]
+            if not (rivals := fill.rivals(filling)):
+                continue
+            unfillable, omitted = self._unfillable(fill, rivals), self._omitted(rivals)
             name = fill.sink.name
             remedy = f"To fill it regardless, run `{command_for('accept-loss', self.spec.name, '--gap', name)}` first"
-            for txid in (each for each in txids if each in fill.txids) if unfillable or omitted else ():
+            for txid in filling if unfillable or omitted else ():
                 if other := fill.overriding(txid, unfillable):
                     problem = f"cannot be replayed; {_REMAINS}. {remedy}"
                 elif other := fill.overriding(txid, omitted):
@@ -391,20 +405,20 @@ class Eligibility:
                     yield txid, Reason.OVERRIDDEN, f"transaction {txid}: {lacks} {problem}"
 
     @cached_property
-    def _fills(self) -> list[tuple[fills.Fill, Txids, Txids]]:
-        """The pending fills, each with transactions that it cannot get, and those that it would have to get first."""
-        return [
-            (each, self._unfillable(each.txids), self._omitted(each.txids))
-            for each in fills.pending(self.conn, self.spec, self.line)
-        ]
+    def _fills(self) -> list[fills.Fill]:
+        return fills.pending(self.conn, self.spec, self.line)
 
-    def _unfillable(self, gap: Txids) -> Txids:
-        # Every replay asks this, so it avoids reading the whole gap. History is always lost oldest first.
-        span = range(gap.first, gap.last + 1)
+    def _unfillable(self, fill: fills.Fill, gap: Txids) -> Txids:
+        """Return enough of the gap's transactions that cannot be replayed to show which others they override."""
+        # Every replay asks this, so it avoids fetching the whole gap. History is always lost oldest first.
+        span, txid = range(gap.first, gap.last + 1), ranges.c.txid
         oldest = self._first([gap.first], self._outside_history)
         erased = self._with_erasures(gap.first, gap.last)
-        may_lack = self._offsets and offline.needs_kafka(self.conn, self.spec.name, span)
-        deleted = self._first(span if may_lack and any(self._beginning.values()) else [gap.first], self._deleted)
+        deleted: Sequence[int] = ()
+        if offline.needs_kafka(self.conn, self.spec.name, span):
+            in_gap = txid.between(gap.first, gap.last), or_(*(txid.between(*each) for each in gap.ranges))
+            query = self._select_deleted().where(*in_gap).order_by(txid if fill.earlier_wins else txid.desc())
+            deleted = self.conn.scalars(query.limit(1)).all()
         return gap & Txids.of((*oldest, *erased, *deleted, *self._failed(span, accept_loss=True)))
 
     def _omitted(self, gap: Txids) -> Txids:
@@ -422,14 +436,14 @@ class Eligibility:
         return gap - Txids.of((*kept, *self.selected, *self.conn.scalars(select(c.txid).where(*running))))
 
     @cached_property
-    def _beginning(self) -> dict[int, int]:
+    def _retained(self) -> TopicOffsets | None:
         offsets = self._offsets(self.line) if self._offsets else None
         current = (each for each in self.line.topics if not each.left)
-        if offsets is None or any(offsets.topics.ids.get(each.name) != each.topic_id for each in current):
-            return {}
+        if offsets is None or not (self._is_run or all(_has_topic(offsets, each) for each in current)):
+            return None
         # Only reading a compacted topic shows which later records it still has.
         self._has_offsets = not self.spec.source.compacted
-        return offsets.beginning
+        return offsets
 
     def _duplicates(self, applied: Transaction) -> str | None:
         """Describe the rows that a sink may already have for records that are dead letters."""
@@ -450,6 +464,10 @@ class Eligibility:
 
 _Findings = Iterator[tuple[int, Reason, str]]
 _Rule = Callable[[Sequence[int]], _Findings]
+
+
+def _has_topic(offsets: TopicOffsets, topic: LineTopic) -> bool:
+    return offsets.topics.ids.get(topic.name) == topic.topic_id
 
 
 @Prebuilt

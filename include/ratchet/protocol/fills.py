@@ -23,10 +23,22 @@ class Fill:
     sink: First | Upsert
     txids: Txids
 
+    @property
+    def earlier_wins(self) -> bool:
+        """Whether an earlier transaction's row can win over a later one's."""
+        return isinstance(self.sink, First) or self.sink.order is not None
+
+    def rivals(self, txids: Sequence[int]) -> Txids:
+        """Return the gap's transactions whose rows could win over those of any of the sorted `txids`."""
+        if not txids:
+            return Txids()
+        earlier = Txids.between(1, txids[-1] - 1) if self.earlier_wins else Txids()
+        later = Txids.between(txids[0] + 1, self.txids.last) if isinstance(self.sink, Upsert) else Txids()
+        return self.txids & (earlier | later)
+
     def overriding(self, txid: int, missing: Txids) -> int | None:
         """Return one of the missing transactions whose rows could win over those of `txid`."""
-        earlier_wins = isinstance(self.sink, First) or self.sink.order is not None
-        if missing and earlier_wins and missing.first < txid:
+        if missing and self.earlier_wins and missing.first < txid:
             return missing.first
         return missing.last if missing and isinstance(self.sink, Upsert) and missing.last > txid else None
 

@@ -19,6 +19,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.protocol import fills, offline
+from ratchet.protocol.eligibility import Offsets
 from ratchet.protocol.revise import release, revise
 from ratchet.spec.pipeline import Pipeline
 
@@ -156,6 +157,12 @@ def given_up(conn: Connection, names: Collection[str]) -> list[Replay]:
     return Replay.all(conn.execute(query.order_by(replays.c.pipeline, replays.c.txid)))
 
 
+def why_given_up(conn: Connection, pipeline: str, txid: int) -> str | None:
+    """Return why the queued replay of a transaction could not be started."""
+    c = replays.c
+    return conn.scalar(select(c.given_up).where(c.pipeline == pipeline, c.txid == txid, c.releases.is_(None)))
+
+
 def committed_with_other_code(conn: Connection, names: Collection[str]) -> list[Transaction]:
     """Return the committed revisions that ran with other code than requested, unless a replay has replaced them."""
     c, newer = transactions.c, transactions.alias("newer")
@@ -234,6 +241,7 @@ def begin_next(
     spec: Pipeline,
     line: Line,
     run: Run,
+    retained: Offsets,
     *,
     without_kafka: bool = False,
     txids: Sequence[int] | None = None,
@@ -253,7 +261,7 @@ def begin_next(
         else _first_of(conn, spec.name, txids)
     ):
         try:
-            claim = _begin(conn, spec, line, entry, run)
+            claim = _begin(conn, spec, line, entry, run, retained)
         except NotRevisable as error:
             conditions = (replays.c.pipeline == spec.name, replays.c.txid == entry.txid)
             conn.execute(update(replays).where(*conditions).values(given_up=str(error)))
@@ -266,11 +274,19 @@ def begin_next(
     return None, messages
 
 
-def _begin(conn: Connection, spec: Pipeline, line: Line, entry: Replay, run: Run) -> Claim:
+def _begin(conn: Connection, spec: Pipeline, line: Line, entry: Replay, run: Run, retained: Offsets) -> Claim:
     code = entry.code_hash
     if entry.releases is None:
         return revise(
-            conn, spec, line, entry.txid, run, asked_code=code, late=entry.late, accept_loss=entry.accept_loss
+            conn,
+            spec,
+            line,
+            entry.txid,
+            run,
+            asked_code=code,
+            late=entry.late,
+            accept_loss=entry.accept_loss,
+            retained=retained,
         )
     return release(conn, spec, line, entry.txid, run, entry.releases, asked_code=code, late=entry.late)
 

@@ -56,7 +56,7 @@ MERGED = (
 )
 KEPT = "commit: sinks.keyed.Keyed.replace > sinks.exchanged.note: INSERT ratchet.exchanged"
 TOUCHED = "commit: protocol.delivery.rows._puts > protocol.delivery.rows._keyed_commits: SELECT ratchet.slices"
-BEGUN = "begin: operate.runs.runner.Runner._begin > protocol.begin.begin: COMMIT #3"
+BEGUN = "begin: protocol.begin.begin > protocol.begin._begin: COMMIT #3"
 
 TELLING = {
     "sending": {

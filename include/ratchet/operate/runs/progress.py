@@ -139,6 +139,8 @@ def _why_stopped(conn: Connection, line: Line) -> str | None:
 def _why_failed(conn: Connection, spec: Pipeline, line: Line, request: Request, txid: int) -> str:
     if refusal := Eligibility(conn, spec, line, selected=request.txids).refusals([txid]).get(txid):
         return f"A replay is not possible: {clause(refusal.message)}."
+    if reason := replays.why_given_up(conn, spec.name, txid):
+        return f"A replay is not possible: {clause(reason).removeprefix(f'{spec.name}: ')}."
     newest = newest_revision(conn, spec.name, txid)
     if newest.revision and newest.halted_at:
         remedy = "" if lasting_cause(newest.reason or "") else f" After correcting the cause, {_rerun(request)}."
