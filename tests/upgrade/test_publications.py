@@ -7,7 +7,7 @@ from ratchet.operate.migrate import migrate
 from tests.ledger.sinks.test_publications import CHANGE_EVERY_TABLE, PUBLISH
 from tests.oldest.postgres import as_superuser
 
-from .releases import FORMAT_1, RELEASES, extract, python
+from .releases import FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4, extract, python
 
 SPEC = """
 from ratchet import Accumulate, Append, Json, Pipeline, Topic, Upsert
@@ -29,7 +29,7 @@ migrate(sys.argv[1], [spec])
 
 
 @pytest.mark.all
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", [FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4])
 def test_published_tables_gain_identities(release, ledger_url, tmp_path):
     script = SPEC + (MIGRATE.replace("operate.", "") if release == FORMAT_1 else MIGRATE)
     python(extract(release, tmp_path, "include/ratchet"), "-c", script, ledger_url)
