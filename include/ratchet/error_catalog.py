@@ -480,8 +480,8 @@ EXPLAINED = (
             "Keep unreferenced files for at least two days in VACUUM or remove_orphan_files.",
             "If the transaction is committed, correct the cause, or run `ratchet detach`, `ratchet replay` and "
             "`ratchet attach` in this order to write the files again.",
-            "If Kafka no longer has the records, `ratchet attach NAME DESTINATION --from-here --reason …` accepts "
-            "the loss of all unpublished rows.",
+            "If the records are neither in Kafka nor kept, `ratchet attach NAME DESTINATION --from-here --reason …` "
+            "accepts the loss of all unpublished rows.",
         ),
     ),
     Explanation(
