@@ -10,6 +10,7 @@ import tempfile
 import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import closing
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from typing import TextIO
@@ -19,6 +20,7 @@ import psycopg
 import pytest
 from hypothesis import HealthCheck, settings
 from psycopg import sql
+from typer.utils import get_params_from_function
 
 with warnings.catch_warnings():
     # On import, kafka-python reads each of its protocol schemas with functions that Python 3.11 deprecates.
@@ -95,6 +97,20 @@ def quick_java() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def rare_memory_samples() -> Iterator[None]:
+    """Each sample scans all pages of every server process."""
+    with patch("ratchet.dev.stack.supervisor.MEASURE_EVERY", 300):
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def cached_signatures() -> Iterator[None]:
+    """Typer evaluates the annotations of all commands for each invocation."""
+    with patch("typer.main.get_params_from_function", cache(get_params_from_function)):
+        yield
+
+
 @pytest.fixture(scope="session")
 def scratch(request: pytest.FixtureRequest) -> Iterator[Path]:
     """A directory of this process' own, below the checkout's state but never the demo's."""
@@ -142,6 +158,8 @@ def kafka(scratch: Path) -> Iterator[Stack]:
 
     def attentive(server: Server) -> None:
         server.command += ["--override", "transaction.abort.timed.out.transaction.cleanup.interval.ms=500"]
+        # An idle controller would otherwise write and replicate two empty records a second.
+        server.command += ["--override", "metadata.max.idle.interval.ms=0"]
 
     with Stack(scratch / "kafka", {"kafka"}, alter=attentive) as stack:
         yield stack
