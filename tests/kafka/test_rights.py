@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import contextmanager
+from dataclasses import replace
 from uuid import uuid4
 
 import pytest
@@ -108,3 +109,15 @@ def test_a_hidden_topic_is_distinguished_from_a_deleted_one(guarded, bobs, topic
         assert "DESCRIBE on topic" in refusal(lambda: request(topic))
         with pytest.raises(UnknownTopic):
             request("deleted")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("by_pattern", [False, True])
+def test_a_skipped_topic_needs_no_privilege(guarded, bobs, topic, by_pattern):
+    former, value = made(guarded), Json("a int")
+    source = Topic(pattern=topic, value=value) if by_pattern else Topic(topic, value=value)
+    known = VisibleLogs(Topics.one(former, "id"), {}, may_lack=True)
+    with granted(guarded, *ENOUGH, topic=topic), Kafka(bobs) as client:
+        assert former in refusal(lambda: client.offsets(source, None, known))
+        topics = client.offsets(source, None, replace(known, skipped=frozenset([former]))).topics
+    assert (topics.names, [*topics.ids]) == ((former, topic), [topic])

@@ -49,7 +49,7 @@ class Cluster:
         known = known or KnownLogs()
         source = self.spec.source
         asked = [*source.names] or sorted(name for name in self.logs if source.wants(name))
-        besides = known.topics.names if known.may_lack else ()
+        besides = known.extra_names
         absent = [name for name in asked if name not in self.logs]
         if absent and not known.may_lack:
             raise UnknownTopic(f"there is no topic {absent[0]!r}")

@@ -114,8 +114,8 @@ def begin(
                 ledger, spec, run, kafka_offsets, is_active, wants, record_size, offsets_at, connection_of, dry_run
             )
         except OffsetsNeeded as needed:
-            topics = needed.topics
-        wants = replace(wants, retained=wants.retained.fetch(kafka_offsets, topics))
+            request = needed
+        wants = replace(wants, retained=wants.retained.fetch(kafka_offsets, request))
 
 
 def _begin(
@@ -540,7 +540,7 @@ def _taken(
     """
     if row.revision and row.releases is None and (row.code_hash != spec.code_hash or row.state == State.ABORTED):
         try:
-            Eligibility(conn, spec, line, wants.retained, selected=[row.txid], is_run=True).check_restart(row.txid)
+            Eligibility(conn, spec, line, selected=[row.txid], run_offsets=wants.retained).check_restart(row.txid)
         except NotRevisable as error:
             claims.give_up(conn, row, who=str(run), why=str(error).removeprefix(f"{spec.name}: "))
             return error

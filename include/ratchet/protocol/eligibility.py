@@ -5,26 +5,25 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any
 
-from sqlalchemy import Connection, Executable, Select, case, func, or_, select, tuple_
+from sqlalchemy import Connection, Executable, func, select
 
 from ratchet.errors import NotRevisable, RecordsLost, ReplayLoss, TopicChanged
-from ratchet.ledger import letters, record_erasures, steps, topic_rows
+from ratchet.ledger import letters, record_erasures, steps
 from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Line, Transaction
-from ratchet.ledger.schema import events, losses, ranges, slices, topics, transactions
+from ratchet.ledger.schema import events, ranges, slices, transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.topics import LineTopic
 from ratchet.ledger.transactions import is_newest, is_unfinished, read_transaction
-from ratchet.protocol import fills, offline, repair, tombstones
+from ratchet.protocol import fills, missing_records, offline, repair, tombstones
 from ratchet.protocol.applied import are_applied, newest_whole
 from ratchet.protocol.kept_horizon import merged_until
 from ratchet.protocol.offsets import sink_starts
 from ratchet.protocol.offsets.topics import first_txids
 from ratchet.protocol.plan import cut_of, read_ranges
 from ratchet.protocol.prepare import COMPACTED_AWAY
+from ratchet.protocol.retained_offsets import RetainedOffsets
 from ratchet.protocol.unrouted import unrouted_rows
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sinks_of
@@ -78,8 +77,11 @@ def lasting_cause(failure: str) -> Reason | None:
 def retention_advice(spec: Pipeline) -> str:
     """Return the sentence that follows a report of records that Kafka has deleted."""
     if spec.keep_records:
-        return "They are beyond the topic's retention, and keep_records did not copy them in time or has expired them"
-    return "To keep later transactions replayable, set keep_records in the spec, or increase the topic's retention"
+        return "Either keep_records did not copy them in time, or it has expired them"
+    return (
+        "To keep later transactions replayable, set keep_records in the spec, or increase the topic's retention if "
+        "the records have expired"
+    )
 
 
 class Eligibility:
@@ -87,8 +89,8 @@ class Eligibility:
 
     Kafka is contacted at most once, through `offsets`, and only if the ledger allows some replay whose records are
     not kept. `selected` has the transactions that are replayed together; by default, all others are assumed to be
-    replayed too. `is_run` means that `offsets` has the connection of the pipeline's jobs, so a topic that it lacks
-    cannot be read. A command may just be connected to another cluster.
+    replayed too. A run passes `run_offsets` instead. It has the connection of the pipeline's jobs, so what it lacks
+    cannot be read, whereas a command may just be connected to another cluster.
     """
 
     def __init__(
@@ -99,9 +101,9 @@ class Eligibility:
         offsets: Offsets | None = None,
         selected: Sequence[int] | None = None,
         *,
-        is_run: bool = False,
+        run_offsets: RetainedOffsets | None = None,
     ):
-        self.selected, self._is_run = selected, is_run
+        self.selected, self._run_offsets = selected, run_offsets
         self.conn, self.spec, self.line, self._offsets = conn, spec, line, offsets
         self._has_offsets = self._saw_kept = self._saw_unkept = False
 
@@ -367,22 +369,9 @@ class Eligibility:
             return
         self._saw_unkept = True
         problem = f"{Reason.DELETED.value}; {_REMAINS}. {retention_advice(self.spec)}"
-        for txid in self.conn.scalars(self._select_deleted().where(is_selected(ranges.c.txid, txids))):
+        query = missing_records.select_txids(self.conn, self.line, self._retained)
+        for txid in self.conn.scalars(query.where(is_selected(ranges.c.txid, txids))):
             yield txid, Reason.DELETED, f"transaction {txid}: {problem}"
-
-    def _select_deleted(self) -> Select[Any]:
-        """Build a query for the transactions with records that are neither kept nor in Kafka."""
-        r, lost, offsets = ranges.c, losses.c, self._retained
-        existing = [each for each in self.line.topics if not offsets or _has_topic(offsets, each)]
-        is_gone = tuple_(topics.c.topic, topics.c.topic_id).not_in([(each.name, each.topic_id) for each in existing])
-        beginning = case(offsets.beginning, value=r.partition, else_=0) if offsets and offsets.beginning else 0
-        deleted_until = case((is_gone, r.until_offset), else_=func.least(beginning, r.until_offset))
-        # A replay does not read the offsets whose loss was accepted.
-        same = (lost[name] == r[name] for name in ("pipeline", "txid", "source", "partition"))
-        accepted = select(func.coalesce(func.max(lost.until_offset), 0)).where(*same).scalar_subquery()
-        query = select(r.txid).distinct().join(topics, topic_rows.is_of(ranges))
-        query = query.where(r.pipeline == self.spec.name, ~offline.has_manifest(self.spec.name, r.txid))
-        return query.where(r.from_offset < deleted_until, accepted < deleted_until)
 
     def _overridden(self, txids: Sequence[int]) -> _Findings:
         for fill in self._fills:
@@ -416,8 +405,10 @@ class Eligibility:
         erased = self._with_erasures(gap.first, gap.last)
         deleted: Sequence[int] = ()
         if offline.needs_kafka(self.conn, self.spec.name, span):
-            in_gap = txid.between(gap.first, gap.last), or_(*(txid.between(*each) for each in gap.ranges))
-            query = self._select_deleted().where(*in_gap).order_by(txid if fill.earlier_wins else txid.desc())
+            run, among = self._run_offsets, missing_records.is_among(gap, fill.topic_number)
+            offsets, truncated = run.logs(self.conn, self.spec, self.line, among) if run else (self._retained, None)
+            query = missing_records.select_txids(self.conn, self.line, offsets, truncated)
+            query = query.where(among).order_by(txid if fill.earlier_wins else txid.desc())
             deleted = self.conn.scalars(query.limit(1)).all()
         return gap & Txids.of((*oldest, *erased, *deleted, *self._failed(span, accept_loss=True)))
 
@@ -439,7 +430,7 @@ class Eligibility:
     def _retained(self) -> TopicOffsets | None:
         offsets = self._offsets(self.line) if self._offsets else None
         current = (each for each in self.line.topics if not each.left)
-        if offsets is None or not (self._is_run or all(_has_topic(offsets, each) for each in current)):
+        if offsets is None or not all(missing_records.has_topic(offsets, each) for each in current):
             return None
         # Only reading a compacted topic shows which later records it still has.
         self._has_offsets = not self.spec.source.compacted
@@ -464,10 +455,6 @@ class Eligibility:
 
 _Findings = Iterator[tuple[int, Reason, str]]
 _Rule = Callable[[Sequence[int]], _Findings]
-
-
-def _has_topic(offsets: TopicOffsets, topic: LineTopic) -> bool:
-    return offsets.topics.ids.get(topic.name) == topic.topic_id
 
 
 @Prebuilt

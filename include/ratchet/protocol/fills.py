@@ -22,6 +22,8 @@ class Fill:
 
     sink: First | Upsert
     txids: Txids
+    topic_number: int | None = None
+    """The topic of a routed sink. Other topics have no rows for it."""
 
     @property
     def earlier_wins(self) -> bool:
@@ -46,7 +48,16 @@ class Fill:
 def pending(conn: Connection, spec: Pipeline, line: Line) -> list[Fill]:
     sinks = {sink.name: sink for sink in spec.sinks if isinstance(sink, First | Upsert)}
     added = filter(sink_gaps.is_added, sink_gaps.current(conn, spec, line) if sinks else ())
-    return [Fill(sinks[gap.sink], gap.txids) for gap in added if gap.sink in sinks and not gap.accepted]
+    return [
+        Fill(sinks[gap.sink], gap.txids, _topic_number(spec, line, gap.sink))
+        for gap in added
+        if gap.sink in sinks and not gap.accepted
+    ]
+
+
+def _topic_number(spec: Pipeline, line: Line, sink: str) -> int | None:
+    routes = (route for route in spec.routes if any(each.name == sink for each in route.sinks))
+    return next((line.topics.number(route.source.title) for route in routes), None)
 
 
 def is_newest_first(conn: Connection, spec: Pipeline) -> bool:

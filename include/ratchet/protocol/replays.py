@@ -19,7 +19,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.protocol import fills, offline
-from ratchet.protocol.eligibility import Offsets
+from ratchet.protocol.retained_offsets import RetainedOffsets
 from ratchet.protocol.revise import release, revise
 from ratchet.spec.pipeline import Pipeline
 
@@ -241,7 +241,7 @@ def begin_next(
     spec: Pipeline,
     line: Line,
     run: Run,
-    retained: Offsets,
+    retained: RetainedOffsets,
     *,
     without_kafka: bool = False,
     txids: Sequence[int] | None = None,
@@ -274,7 +274,7 @@ def begin_next(
     return None, messages
 
 
-def _begin(conn: Connection, spec: Pipeline, line: Line, entry: Replay, run: Run, retained: Offsets) -> Claim:
+def _begin(conn: Connection, spec: Pipeline, line: Line, entry: Replay, run: Run, retained: RetainedOffsets) -> Claim:
     code = entry.code_hash
     if entry.releases is None:
         return revise(

@@ -14,8 +14,9 @@ from ratchet.ledger.transactions import move, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, counted
 from ratchet.protocol import claims, offline, tombstones
 from ratchet.protocol.applied import newest_whole
-from ratchet.protocol.eligibility import Eligibility, Offsets
+from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.plan import copy_cut, cut_letters
+from ratchet.protocol.retained_offsets import RetainedOffsets
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -29,7 +30,7 @@ def revise(
     asked_code: str | None = None,
     late: bool = False,
     accept_loss: bool = False,
-    retained: Offsets | None = None,
+    retained: RetainedOffsets | None = None,
 ) -> Claim:
     """Begin the next revision of a transaction, for `run`; the caller holds the pipeline's lock.
 
@@ -38,7 +39,7 @@ def revise(
     The older rows stay as they are and visible until the revision commits; an unfinished older revision is
     superseded. Raises NotRevisable if the transaction is not eligible.
     """
-    eligibility = Eligibility(conn, spec, line, retained, selected=[txid], is_run=True)
+    eligibility = Eligibility(conn, spec, line, selected=[txid], run_offsets=retained)
     eligibility.check_start(txid)
     is_repair = bool(eligibility.repairs(txid))
     original = read_transaction(conn, spec.name, txid)

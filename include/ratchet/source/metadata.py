@@ -94,7 +94,7 @@ class MetadataClient(Client):
 
     def _readable_topics(self, subscription: Subscription | Sequence[str], known: KnownLogs) -> _Metadata:
         """Fetch the metadata of the requested topics, and check the READ privilege on each."""
-        extra_names = known.topics.names if known.may_lack else ()
+        extra_names = known.extra_names
         if isinstance(subscription, Sequence):
             by_topic = self._described([*dict.fromkeys((*subscription, *extra_names))], may_lack=known.may_lack)
         elif subscription.pattern is None:
@@ -103,7 +103,7 @@ class MetadataClient(Client):
             if isinstance(known, VisibleLogs):
                 # A list of all topics omits those without DESCRIBE, but a request by name reports them.
                 with suppress(UnknownTopic):
-                    self._described([*known.topics.present.ids], may_lack=True)
+                    self._described(sorted(known.topics.present.ids.keys() - known.skipped), may_lack=True)
             by_topic = self._matching(subscription, extra_names)
         for name, metadata in by_topic.items():
             if "READ" not in (metadata.get("authorized_operations") or ["READ"]):

@@ -58,13 +58,19 @@ StartLookups = tuple[tuple[str | None, datetime | ConsumerGroup | GroupMetadata]
 class KnownLogs:
     """The pipeline's numbered topics and, if they are to be compared, their recorded leader epochs.
 
-    With `may_lack`, the known topics are requested in addition to the spec's, and may be missing.
+    With `may_lack`, the known topics except the `skipped` are requested in addition to the spec's, and may be missing.
     """
 
     topics: Topics = field(default_factory=Topics)
     lineages: Mapping[int, Lineage] | None = None
     may_lack: bool = False
     lookups: StartLookups = ()
+    skipped: frozenset[str] = frozenset()
+
+    @property
+    def extra_names(self) -> tuple[str, ...]:
+        """The topics to request in addition to the spec's."""
+        return tuple(name for name in self.topics.names if name not in self.skipped) if self.may_lack else ()
 
 
 @dataclass(frozen=True)

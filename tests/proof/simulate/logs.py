@@ -146,7 +146,7 @@ class Logs:
         """What Kafka says; nothing of it is from `before` any time that it is asked about."""
         known = known or KnownLogs()
         meant = self.named if _is_routed(source) else source.names or tuple(filter(source.wants, self.topics))
-        told = dict.fromkeys((*meant, *(known.topics.names if known.may_lack else ())))
+        told = dict.fromkeys((*meant, *known.extra_names))
         topics = numbered(known.topics, {name: f"id of {name}" for name in told})
         places = {topics.partition(name, p % PER_TOPIC): p for name in told for p in self.places(name)}
         nothing = dict.fromkeys(places, 0)

@@ -1,0 +1,54 @@
+"""A new keyed sink is not filled with old values after a restored broker disk has lost the newer ones."""
+
+import shutil
+from functools import partial
+
+import psycopg
+import pytest
+
+from ratchet.errors import NotRevisable
+from ratchet.ledger.connection import Ledger
+from ratchet.operate import actions, gaps
+from ratchet.protocol.commit import commit
+from tests.source.topics import make_topic
+
+from .test_cut_logs import broker, drain, spec_of, values
+
+AUDIT = "the disk was restored", "somebody"
+
+
+@pytest.mark.all
+def test_fill_needs_acceptance_after_a_log_has_grown_back(session, ledger_url, scratch):
+    home, backup = scratch / "restored-fill", scratch / "backup-fill"
+
+    def send(tag):
+        rig.send(spec.source.name, *values(tag, 5), partition=1, keys=[b"key"] * 5)
+
+    def check_refusal():
+        with pytest.raises(NotRevisable, match="last also lacks transaction 2"):
+            rig.begin(spec, "first0", clears=1)
+
+    with Ledger(ledger_url) as ledger:
+        with broker(home, session, ledger) as rig:
+            spec = spec_of(make_topic(rig.kafka, partitions=2))
+            old = spec.model_copy(update={"sinks": spec.sinks[:1]})
+            send("old")
+            rig.begin(old, "first0")
+            (log,) = home.rglob(f"{spec.source.name}-1")
+            shutil.copytree(log, backup)
+            send("lost")
+            drain(rig, old, "first")
+        shutil.rmtree(log)
+        shutil.copytree(backup, log)
+        with broker(home, session, ledger) as rig:
+            check_refusal()
+            send("new")
+            check_refusal()
+            actions.accept_loss(ledger, spec, partial(rig.client.offsets, spec.source), *AUDIT)
+            check_refusal()
+            gaps.accept(ledger, spec, "last", *AUDIT)
+            for work in rig.begin(spec, "first0", clears=1):
+                rig.check(spec, work, rig.run(spec, work))
+            commit(ledger, spec, rig.claim)
+    with psycopg.connect(ledger_url) as conn:
+        assert conn.execute("select k, tag, v from last").fetchall() == [("key", "old", 4)]
