@@ -17,5 +17,7 @@ def test_values_cannot_be_changed():
     ]
     values = {kind for module in modules for kind in vars(module).values() if isinstance(kind, type)}
     values = {kind for kind in values if is_dataclass(kind) and kind.__module__.startswith("ratchet.")}
+    # An exception cannot be frozen, because contextlib assigns its traceback.
+    values = {kind for kind in values if not issubclass(kind, Exception)}
     assert len(values) > 20
     assert {kind.__name__ for kind in values if not kind.__dataclass_params__.frozen} == set()

@@ -192,5 +192,5 @@ def test_previews_name_unkept_records_and_lookups(box):
         assert plan.KAFKA_UNCHECKED in plan.plan(conn, spec, plan.Selection(txids=range(1, 3))).notes
         assert "lookups (customers)" in " ".join(outcome.preview(conn, spec, request))
     deleted, lookups = preview.notes
-    assert preview.txids == (2,) and "retention" in deleted and "keep_records" in deleted
+    assert preview.txids == (2,) and "Kafka no longer has" in deleted and "keep_records did not copy" in deleted
     assert "lookups (customers)" in lookups
