@@ -146,3 +146,23 @@ def test_former_topic_is_not_needed_for_an_accepted_loss(box):
     box.deploy(routed(sales=[PLAIN, LATEST]))
     box.error = NotGranted
     assert by_queue(box) == "" and box.added() == [-2]
+
+
+@pytest.mark.parametrize("last", [None, b"{not JSON"], ids=["tombstone", "malformed"])
+def test_truncation_loses_nothing_that_is_kept(box, last):
+    def keeping(sink, **options):
+        sales = Route(Topic("sales", **FORMATS, **options), sinks=[sink])
+        return Pipeline(name="sales", routes=[box.spec.routes[0], sales], keep_records="forever")
+
+    box.deploy(keeping(PLAIN))
+    values = [*({"v": n} for n in range(200)), last]
+    box._append([Record(value, key={"id": 1}, timestamp=day(4), topic="sales") for value in values])
+    box.drain("kept")
+    box.deploy(keeping(LATEST, tombstones="delete"))
+    box.end = 4
+    box.accept_loss()
+    assert by_queue(box) == "" and box.added() == [-2]
+    assert any("added" in str(fault) for fault in box.verify())
+    replay.ask(box._ledger, box.spec, 1, 4, *AUDIT)
+    assert [box.drain(f"fill_{n}") for n in range(4)] == [""] * 4
+    assert box.added() == ([] if last is None else [199]) and box.verify() == []
