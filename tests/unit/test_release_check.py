@@ -8,9 +8,10 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
+import psutil
 import pytest
 
-from tests.proof.release import table
+from tests.proof.release import runner, table
 from tests.proof.release.__main__ import INTERRUPTED, main
 from tests.proof.release.checks import CHECKS, Step
 from tests.proof.release.results import FILE, JOURNAL, git, load, save, source_hash
@@ -28,6 +29,13 @@ def root(tmp_path):
     git(tmp_path, "add", ".")
     git(tmp_path, "-c", "user.name=Test", "-c", "user.email=test@example.invalid", "commit", "-qm", "Start")
     return tmp_path
+
+
+@pytest.fixture
+def interruptible():
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, previous)
 
 
 def step(name, command="true", **options):
@@ -72,14 +80,21 @@ def test_failures_are_collected_and_retried_on_request(root, capsys):
 
 
 @pytest.mark.slow
-def test_interrupted_run_resumes(root, request):
-    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
-    request.addfinalizer(lambda: signal.signal(signal.SIGINT, previous))
+def test_interrupted_run_resumes(root, interruptible):
     interrupt = f"trap 'touch stopped; exit' INT; sleep 0.2; kill -INT {os.getpid()}; sleep 30"
     checks = {"one": [step("a"), step("b", f"test -e stopped || {{ {interrupt}; }}"), step("c")]}
     assert main(root, checks, []) == INTERRUPTED
     assert row(root, "one").startswith("Incomplete, 1 of 3 steps")
     assert main(root, checks, []) == 0 and calls(root) == "abbc"
+
+
+@pytest.mark.slow
+def test_interruption_ends_processes_in_other_sessions(root, interruptible, monkeypatch):
+    monkeypatch.setattr(runner, "SHUTDOWN_SECONDS", 0.5)
+    worker = f"echo $$ > pid; sleep 0.2; kill -INT {os.getpid()}; exec sleep 60"
+    assert main(root, {"one": [step("a", f"setsid sh -c '{worker}' & wait")]}, []) == INTERRUPTED
+    running = {each.pid for each in psutil.process_iter(["status"]) if each.info["status"] != psutil.STATUS_ZOMBIE}
+    assert int((root / "pid").read_text()) not in running
 
 
 def test_older_results_are_marked(root):

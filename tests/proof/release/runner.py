@@ -8,9 +8,12 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+
+import psutil
+
+from ratchet.dev.stack.server import end
 
 from .checks import Checks, Step
 from .results import Result, git, load, save, source_hash
@@ -92,8 +95,14 @@ def _execute(command: str, root: Path, env: dict[str, str], log: Path) -> int:
     try:
         return process.wait()
     finally:
-        for number in (signal.SIGINT, signal.SIGKILL):
-            if process.poll() is None:
-                os.killpg(process.pid, number)
-                with suppress(subprocess.TimeoutExpired):
-                    process.wait(SHUTDOWN_SECONDS)
+        if process.poll() is None:
+            _interrupt(psutil.Process(process.pid))
+            process.wait()
+
+
+def _interrupt(leader: psutil.Process) -> None:
+    # pytest-xdist kills a worker that is slow to stop. Its servers die with it, but their children become orphans.
+    processes = [leader, *leader.children(recursive=True)]
+    os.killpg(leader.pid, signal.SIGINT)
+    _, remaining = psutil.wait_procs(processes, timeout=SHUTDOWN_SECONDS)
+    end(remaining, signal.SIGTERM, patience=0)
