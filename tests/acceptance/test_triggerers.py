@@ -56,7 +56,7 @@ def second(whole: tuple[Stack, Path], watching: int, ask: Ask) -> Iterator[int]:
     """A triggerer beside that of the stack, which nobody starts again."""
     stack, _ = whole
     first = psutil.Process(stack.pids()["triggerer"])
-    with (stack.home / "logs" / "triggerer-2.log").open("w") as log:
+    with (stack.home / "logs" / "triggerer-2.log").open("a") as log:
         made = subprocess.Popen(first.cmdline(), env=first.environ(), cwd=first.cwd(), stdout=log, stderr=log)
     process = psutil.Process(made.pid)
     try:
@@ -72,13 +72,14 @@ def signal_all(process: psutil.Process, number: signal.Signals) -> None:
         one.send_signal(number)
 
 
-def takes_all_in_one_run(line: Line) -> None:
+def takes_all_in_one_run(line: Line, *, both_may_watch: bool = False) -> None:
     """Thirty records, which are as many as one run takes."""
     before, known = line.head(), set(begun(line))
     line.publish(30)
     until("all is taken", lambda: is_idle(line), 120)
     started = {run: state for run, state in begun(line).items() if run not in known}
-    assert list(started.values()) == ["success"] and line.head() == before + 1
+    allowed = [["success"], ["skipped", "success"]] if both_may_watch else [["success"]]
+    assert sorted(started.values(), key=str) in allowed and line.head() == before + 1
 
 
 @pytest.mark.invariant("I10")
@@ -97,7 +98,8 @@ def test_of_two_triggerers_one_watches_and_another_does_when_it_is_killed(arrivi
     takes_all_in_one_run(arriving)
     assert ask(WATCHES) == watching
     signal_all(psutil.Process(stack.pids()["triggerer"]), signal.SIGKILL)
-    takes_all_in_one_run(arriving)
+    # A triggerer can miss its heartbeats while it starts watching. Airflow then gives the trigger to the other too.
+    takes_all_in_one_run(arriving, both_may_watch=True)
     # That is the second one, or the first one's successor.
     assert ask(WATCHES) != watching
     arriving.is_whole()
@@ -115,5 +117,5 @@ def test_a_triggerer_that_stands_still_and_comes_back_late_commits_nothing_twice
         assert ask(WATCHES) == second
     finally:
         signal_all(stopped, signal.SIGCONT)
-    takes_all_in_one_run(arriving)
+    takes_all_in_one_run(arriving, both_may_watch=True)
     arriving.is_whole()
