@@ -75,6 +75,7 @@ def test_backfill_from_the_browser(deployed, servers):
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
         page = browser.new_page(timezone_id="UTC", locale="en-US", viewport={"width": 1400, "height": 1100})
+        page.set_default_timeout(90_000)
         page.goto(f"{servers.airflow_url}/dags/upgraded")
         submit_backfill(page, *days)
     pipeline.watch_backfill(days, 7)

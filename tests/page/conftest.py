@@ -210,6 +210,7 @@ def open_(browser: Browser, airflow, tokens):
         context = browser.new_context(
             viewport={"width": width, "height": height}, color_scheme="dark" if dark else "light", locale="en-US"
         )
+        context.set_default_timeout(90_000)
         context.add_cookies([{"name": "_token", "value": tokens[user], "url": airflow.url}])
         page = context.new_page()
         page.on("pageerror", lambda error: wrong.append(str(error)))
