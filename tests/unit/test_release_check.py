@@ -89,9 +89,10 @@ def test_interrupted_run_resumes(root, interruptible):
 
 
 @pytest.mark.slow
-def test_interruption_ends_processes_in_other_sessions(root, interruptible, monkeypatch):
+@pytest.mark.parametrize("trap", ["", 'trap "" TERM;'], ids=["ordinary", "ignores-sigterm"])
+def test_interruption_ends_processes_in_other_sessions(root, interruptible, monkeypatch, trap):
     monkeypatch.setattr(runner, "SHUTDOWN_SECONDS", 0.5)
-    worker = f"echo $$ > pid; sleep 0.2; kill -INT {os.getpid()}; exec sleep 60"
+    worker = f"{trap} echo $$ > pid; sleep 0.2; kill -INT {os.getpid()}; exec sleep 60"
     assert main(root, {"one": [step("a", f"setsid sh -c '{worker}' & wait")]}, []) == INTERRUPTED
     running = {each.pid for each in psutil.process_iter(["status"]) if each.info["status"] != psutil.STATUS_ZOMBIE}
     assert int((root / "pid").read_text()) not in running
