@@ -144,6 +144,7 @@ export function url(path: string, params: Record<string, string | number | null 
 
 async function parse<T>(response: Response): Promise<T> {
   const body = await response.json().catch(() => null);
+  if (response.ok && body === null) throw new Error("The server's response was incomplete or not JSON. Reload the page to see the current state.");
   if (response.ok) return body as T;
   throw new ApiError(response.status, body?.code ?? null, body?.message ?? body?.detail ?? response.statusText);
 }

@@ -1,29 +1,39 @@
-import { useCallback, useEffect, useState } from "react";
+import { useCallback, useEffect, useRef, useState } from "react";
 import { ApiError, get } from "./api";
 
 export interface Query<T> { value: T | null; error: ApiError | Error | null; refresh: () => void }
 
 type Params = Record<string, string | number | null | undefined>;
 
+/** How long polling waits for a response before it replaces the request. */
+const MAX_WAIT_MS = 60_000;
+
 /** Fetches now and `every` seconds while the page is visible. A failed refresh keeps the last response. */
 export function useQuery<T>(path: string, params: Params = {}, every: number | null = null): Query<T> {
   const key = JSON.stringify([path, params]);
   const [state, setState] = useState<{ key: string; value: T | null; error: Error | null }>({ key, value: null, error: null });
   const [tick, setTick] = useState(0);
+  const waitUntil = useRef(0);
   useEffect(() => {
     const controller = new AbortController();
     const [route, query] = JSON.parse(key) as [string, Params];
+    const finish: typeof setState = (next) => {
+      if (controller.signal.aborted) return;
+      waitUntil.current = 0;
+      setState(next);
+    };
+    waitUntil.current = performance.now() + MAX_WAIT_MS;
     get<T>(route, query, controller.signal).then(
-      (value) => setState({ key, value, error: null }),
-      (error: Error) => {
-        if (!controller.signal.aborted) setState((before) => ({ key, value: before.key === key ? before.value : null, error }));
-      },
+      (value) => finish({ key, value, error: null }),
+      (error: Error) => finish((before) => ({ key, value: before.key === key ? before.value : null, error })),
     );
     return () => controller.abort();
   }, [key, tick]);
   useEffect(() => {
     if (every === null) return;
-    const timer = setInterval(() => document.visibilityState === "visible" && setTick((n) => n + 1), every * 1000);
+    const timer = setInterval(() => {
+      if (document.visibilityState === "visible" && performance.now() >= waitUntil.current) setTick((n) => n + 1);
+    }, every * 1000);
     return () => clearInterval(timer);
   }, [every]);
   const refresh = useCallback(() => setTick((n) => n + 1), []);
