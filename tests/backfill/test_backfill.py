@@ -8,6 +8,7 @@ from kafka import KafkaAdminClient, TopicPartition
 from playwright.sync_api import sync_playwright
 
 from tests.acceptance.test_recovery import kill
+from tests.page.browsing import ACTION_TIMEOUT_MS
 from tests.until import until
 
 from .deployment import DAYS
@@ -75,7 +76,7 @@ def test_backfill_from_the_browser(deployed, servers):
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
         page = browser.new_page(timezone_id="UTC", locale="en-US", viewport={"width": 1400, "height": 1100})
-        page.set_default_timeout(90_000)
+        page.set_default_timeout(ACTION_TIMEOUT_MS)
         page.goto(f"{servers.airflow_url}/dags/upgraded")
         submit_backfill(page, *days)
     pipeline.watch_backfill(days, 7)

@@ -12,7 +12,7 @@ from playwright.sync_api import sync_playwright
 
 from ratchet.dev.stack import Stack
 from ratchet.dev.stack.airflow import BUSY_MACHINE
-from tests.page.browsing import shot
+from tests.page.browsing import ACTION_TIMEOUT_MS, shot
 from tests.until import until
 
 from .forms import submit_backfill
@@ -50,7 +50,7 @@ def browse(payments, path=""):
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
         page = browser.new_page(timezone_id="UTC", locale="en-US", viewport={"width": 1400, "height": 1300})
-        page.set_default_timeout(90_000)
+        page.set_default_timeout(ACTION_TIMEOUT_MS)
         page.goto(f"{payments.stack.airflow_url}/dags/payments{path}")
         try:
             yield page

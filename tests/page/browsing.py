@@ -9,6 +9,8 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Page
 
 SIZES = {"wide": (1280, 900), "narrow": (360, 740)}
+ACTION_TIMEOUT_MS = 90_000
+"""Playwright's default of 30 seconds is too short while other tests occupy the processors."""
 
 
 def settled(page: Page) -> Page:

@@ -26,7 +26,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.source.kafka import Kafka
 from tests.ledger.destinations.elsewhere import SENT, lasted, without
 from tests.ledger.staging import SPEC, Log, committed, fail, prepare, start
-from tests.page.browsing import SIZES
+from tests.page.browsing import ACTION_TIMEOUT_MS, SIZES
 from tests.page.dated import Sales
 from tests.page.pipelines import MORE
 from tests.page.pipelines.secret import PIPELINE as SECRET
@@ -210,7 +210,7 @@ def open_(browser: Browser, airflow, tokens):
         context = browser.new_context(
             viewport={"width": width, "height": height}, color_scheme="dark" if dark else "light", locale="en-US"
         )
-        context.set_default_timeout(90_000)
+        context.set_default_timeout(ACTION_TIMEOUT_MS)
         context.add_cookies([{"name": "_token", "value": tokens[user], "url": airflow.url}])
         page = context.new_page()
         page.on("pageerror", lambda error: wrong.append(str(error)))
