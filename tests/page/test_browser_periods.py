@@ -35,7 +35,7 @@ def test_closed_and_stalled_periods(open_, ledger, more, monkeypatch):
         expect(row).to_contain_text("Closing periods is overdue")
         row.get_by_role("link", name="days").click()
         expect(page).to_have_title("days – Pipelines")
-        expect(page.locator(".stats")).to_contain_text("Closed until2025-03-31 00:00Europe/Berlin")
+        expect(page.locator(".stats").first).to_contain_text("Closed until2025-03-31 00:00Europe/Berlin")
         notice = page.get_by_text("has been stalled since 2025-04-01 06:00")
         expect(notice).to_be_visible()
         assert axe_of(page) == 0
