@@ -3,6 +3,8 @@
 import pytest
 from playwright.sync_api import expect
 
+from tests.until import until
+
 from .browsing import settled, shot
 
 pytestmark = pytest.mark.all
@@ -31,24 +33,56 @@ def test_unreadable_refresh_keeps_the_dialog_and_its_input(open_, line, body):
     expect(reason).to_have_value("the cause is fixed")
 
 
-def test_unreadable_action_result_is_reported(open_, line):
+@pytest.mark.parametrize("response", [{"body": "{"}, {"status": 504}, None], ids=["truncated", "proxy", "lost"])
+def test_action_without_a_result_cannot_be_resubmitted(open_, line, response):
     page = settled(open_("/ratchet/#/line"))
     reason = start_retry(page)
-    page.route("**/moves/retry", lambda route: route.fulfill(body="{"), times=1)
+    page.route("**/moves/retry", lambda route: route.fulfill(**response) if response else route.abort(), times=1)
     reason.press("Enter")
-    expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text(UNREADABLE)
+    dialog = page.get_by_role("dialog")
+    expect(dialog.get_by_role("alert")).to_contain_text("The action may have been applied.")
+    expect(reason).to_have_count(0)
+    expect(dialog.get_by_role("button", name="Retry")).to_be_disabled()
+    shot(page, "unknown-result")
 
 
-@pytest.mark.parametrize(("seconds", "requests"), [(10, 1), (65, 2)], ids=["slow", "hung"])
-def test_polling_waits_a_minute_for_a_response(open_, line, seconds, requests):
+def overview_holding(open_, pattern):
+    """Open the overview with matching requests held back. Return it, and a function that waits for the nth of them."""
     page, held = settled(open_("/ratchet/#/line/4")), []
     page.clock.install()
-    page.route(TIMELINE, lambda route: held.append(route))
+    page.route(pattern, lambda route: held.append(route))
     page.get_by_role("link", name="Overview").click()
-    while not held:
-        page.wait_for_timeout(50)
-    page.clock.fast_forward(seconds * 1000)
-    while len(held) < requests:
-        page.wait_for_timeout(50)
-    held[requests - 1].continue_()
+
+    def request(number):
+        # Playwright delivers events only during its own calls.
+        return until(f"request {number}", lambda: page.wait_for_timeout(10) or held[number - 1 :], 60)[0]
+
+    request(1)
+    return page, request
+
+
+def test_polling_waits_for_a_slow_response(open_, line):
+    page, request = overview_holding(open_, TIMELINE)
+    page.clock.fast_forward(10_000)
+    request(1).continue_()
     expect(page.get_by_role("heading", name="Sinks")).to_be_visible()
+
+
+def test_hung_request_is_reported_and_replaced(open_, line):
+    page, request = overview_holding(open_, TIMELINE)
+    page.clock.fast_forward(65_000)
+    timeout = page.get_by_text("The server did not respond within 60 seconds.")
+    expect(timeout).to_be_visible()
+    request(2).continue_()
+    expect(page.get_by_role("heading", name="Sinks")).to_be_visible()
+    expect(timeout).to_have_count(0)
+
+
+def test_refresh_waits_for_the_pending_request(open_, line):
+    page, request = overview_holding(open_, "**/api/lag")
+    # A hidden page does not poll, so only a refresh can send the second request.
+    page.evaluate("Object.defineProperty(document, 'visibilityState', {value: 'hidden'})")
+    start_retry(page).press("Escape")
+    for number in 1, 2:
+        request(number).fulfill(status=503, json={"message": f"response {number}"})
+        expect(page.get_by_text(f"Lag is unavailable: response {number}")).to_be_visible()

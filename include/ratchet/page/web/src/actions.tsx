@@ -1,5 +1,5 @@
 import { createContext, type ReactNode, useContext, useEffect, useRef, useState } from "react";
-import { type ActionResult, type QueuedReplay, type ReplayPlan, type Unfinished, postAction } from "./api";
+import { type ActionResult, type QueuedReplay, type ReplayPlan, type Unfinished, ApiError, postAction } from "./api";
 import { called, capitalize, counted, number } from "./format";
 import { CodeVersion, Message, Messages, Table, Times } from "./components";
 import { trackReplay } from "./tracked-replays";
@@ -97,8 +97,10 @@ function ActionForm({ pipeline, action, close }: { pipeline: string; action: Act
       setResult(applied);
       if (action.name === "replay") trackReplay(pipeline, action.title, applied as QueuedReplay);
     } catch (failed) {
-      setError((failed as Error).message);
-      setPreview(await dryRun().catch(() => null));
+      // A lost response, or a proxy's 502 or 504, does not tell whether the action was applied.
+      const isRefused = failed instanceof ApiError && ![502, 504].includes(failed.status);
+      setError(`${isRefused ? "" : "The action may have been applied. "}${(failed as Error).message}`);
+      setPreview(isRefused ? await dryRun().catch(() => null) : null);
     }
     setBusy(false);
   }

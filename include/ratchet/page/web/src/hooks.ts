@@ -5,38 +5,46 @@ export interface Query<T> { value: T | null; error: ApiError | Error | null; ref
 
 type Params = Record<string, string | number | null | undefined>;
 
-/** How long polling waits for a response before it replaces the request. */
-const MAX_WAIT_MS = 60_000;
+/** How long a request may be pending before a poll or refresh replaces it. */
+const MAX_WAIT_SECONDS = 60;
 
-/** Fetches now and `every` seconds while the page is visible. A failed refresh keeps the last response. */
+/**
+ * Fetches now and `every` seconds while the page is visible. A failed refresh keeps the last response.
+ * While a request is pending, polls are skipped and `refresh` waits, so that a slow response still arrives.
+ */
 export function useQuery<T>(path: string, params: Params = {}, every: number | null = null): Query<T> {
   const key = JSON.stringify([path, params]);
   const [state, setState] = useState<{ key: string; value: T | null; error: Error | null }>({ key, value: null, error: null });
   const [tick, setTick] = useState(0);
-  const waitUntil = useRef(0);
+  const pending = useRef<{ deadline: number; isOutdated: boolean; fail: (error: Error) => void } | null>(null);
   useEffect(() => {
     const controller = new AbortController();
     const [route, query] = JSON.parse(key) as [string, Params];
     const finish: typeof setState = (next) => {
       if (controller.signal.aborted) return;
-      waitUntil.current = 0;
+      if (pending.current?.isOutdated) setTick((n) => n + 1);
+      pending.current = null;
       setState(next);
     };
-    waitUntil.current = performance.now() + MAX_WAIT_MS;
-    get<T>(route, query, controller.signal).then(
-      (value) => finish({ key, value, error: null }),
-      (error: Error) => finish((before) => ({ key, value: before.key === key ? before.value : null, error })),
-    );
+    const fail = (error: Error) => finish((before) => ({ key, value: before.key === key ? before.value : null, error }));
+    pending.current = { deadline: performance.now() + MAX_WAIT_SECONDS * 1000, isOutdated: false, fail };
+    get<T>(route, query, controller.signal).then((value) => finish({ key, value, error: null }), fail);
     return () => controller.abort();
   }, [key, tick]);
+  const poll = useCallback(() => {
+    if (pending.current && performance.now() < pending.current.deadline) return;
+    pending.current?.fail(new Error(`The server did not respond within ${MAX_WAIT_SECONDS} seconds. Retrying…`));
+    setTick((n) => n + 1);
+  }, []);
   useEffect(() => {
     if (every === null) return;
-    const timer = setInterval(() => {
-      if (document.visibilityState === "visible" && performance.now() >= waitUntil.current) setTick((n) => n + 1);
-    }, every * 1000);
+    const timer = setInterval(() => document.visibilityState === "visible" && poll(), every * 1000);
     return () => clearInterval(timer);
-  }, [every]);
-  const refresh = useCallback(() => setTick((n) => n + 1), []);
+  }, [every, poll]);
+  const refresh = useCallback(() => {
+    if (pending.current) pending.current.isOutdated = true;
+    poll();
+  }, [poll]);
   return state.key === key ? { value: state.value, error: state.error, refresh } : { value: null, error: null, refresh };
 }
 
