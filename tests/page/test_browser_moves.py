@@ -213,10 +213,16 @@ def test_dead_letters_are_released_by_their_button_and_their_revision_commits(op
 
 
 def test_the_lag_is_asked_anew_once_a_move_is_made(open_, line):
-    page = settled(open_("/ratchet/#/line"))
+    page, response = settled(open_("/ratchet/#/line/4")), {"message": "old"}
+    # A hidden page does not poll.
+    page.evaluate("Object.defineProperty(document, 'visibilityState', {value: 'hidden'})")
+    page.route("**/api/lag", lambda route: route.fulfill(status=503, json=response))
+    page.get_by_role("link", name="Overview").click()
     dialog = make(page, "Pause", "Pause line", "the books are audited")
-    with page.expect_request("**/api/lag", timeout=5_000):
-        dialog.get_by_role("button", name="Close").click()
+    expect(page.get_by_text("Lag is unavailable: old")).to_be_visible()
+    response["message"] = "new"
+    dialog.get_by_role("button", name="Close").click()
+    expect(page.get_by_text("Lag is unavailable: new")).to_be_visible()
 
 
 def test_transactions_are_replayed_by_a_form_that_says_what_it_is_for(open_, line):
