@@ -86,3 +86,13 @@ def test_refresh_waits_for_the_pending_request(open_, line):
     for number in 1, 2:
         request(number).fulfill(status=503, json={"message": f"response {number}"})
         expect(page.get_by_text(f"Lag is unavailable: response {number}")).to_be_visible()
+
+
+def test_reload_shows_an_applied_action_whose_response_was_cut_off(open_, line):
+    page = settled(open_("/ratchet/#/line/4", size="narrow"))
+    reason = start_retry(page)
+    page.route("**/moves/retry", lambda route: route.fulfill(body=route.fetch().body()[:5]), times=1)
+    reason.press("Enter")
+    expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("Reload the page")
+    page.reload()
+    expect(page.get_by_role("group", name="Actions").get_by_role("button")).to_have_text(["Abort", "Void"])
