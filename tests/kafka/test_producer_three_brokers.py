@@ -16,6 +16,7 @@ from tests.source.topics import make_topic
 from tests.spark.test_three_brokers import BROKERS, state
 from tests.until import until
 
+from .replicas import wait_for_replicas
 from .sent import records_of
 from .test_producer import by_librdkafka, committed, numbered, transaction
 
@@ -28,17 +29,13 @@ def cluster(scratch: Path) -> Iterator[Stack]:
         yield stack
 
 
-def wait_for_replicas(client: Kafka, topic: str) -> None:
-    until("every replica is in sync", lambda: all(len(isr) == 3 for _, isr in state(client, topic).values()), 90)
-
-
 def test_a_frozen_leader_is_not_asked_for_metadata(cluster, monkeypatch):
     monkeypatch.setattr("ratchet.destinations.kafka.producer.ANSWER_SECONDS", 90)
     layout, asked = Connection.layout, []
     with Kafka(cluster.kafka) as client:
         until("all three brokers have joined", lambda: len(client.admin.describe_cluster()["brokers"]) == 3, 90)
         topic = make_topic(cluster.kafka, 1, replicas=3)
-        wait_for_replicas(client, topic)
+        wait_for_replicas(cluster.kafka, topic)
         node, _ = state(client, topic)[0]
         (leader,) = (each for each in client.admin.describe_cluster()["brokers"] if each["broker_id"] == node)
         with transaction(cluster.kafka | {"bootstrap.servers": f"localhost:{leader['port']}"}, topic) as sender:
@@ -52,7 +49,7 @@ def test_a_frozen_leader_is_not_asked_for_metadata(cluster, monkeypatch):
             finally:
                 os.kill(pid, signal.SIGCONT)
         assert asked and leader["port"] not in asked
-        wait_for_replicas(client, topic)
+        wait_for_replicas(cluster.kafka, topic)
     until("the commit is visible", lambda: [r[2] for r in committed(cluster.kafka, topic)] == [b"before", b"after"], 60)
 
 
@@ -65,7 +62,7 @@ def test_a_transaction_outlasts_the_broker_that_coordinates_it_and_leads_a_parti
     with Kafka(cluster.kafka) as client:
         until("all three brokers have joined", lambda: len(client.admin.describe_cluster()["brokers"]) == 3, 90)
         expected, topic = by_librdkafka(cluster.kafka, messages, 3), make_topic(cluster.kafka, 3, replicas=3)
-        wait_for_replicas(client, topic)
+        wait_for_replicas(cluster.kafka, topic)
         with transaction(cluster.kafka, topic) as sender:
             sender.send(records_of(messages[:1_000]), 3)
             port = sender._brokers.coordinator().address.port
@@ -80,7 +77,6 @@ def test_a_transaction_outlasts_the_broker_that_coordinates_it_and_leads_a_parti
             finally:
                 if fault == signal.SIGSTOP:
                     os.kill(pid, signal.SIGCONT)
-        # A broker that has just resumed still answers as the leader, with its old offsets.
-        wait_for_replicas(client, topic)
+        wait_for_replicas(cluster.kafka, topic)
         until("the commit is visible", lambda: len(committed(cluster.kafka, topic)) >= len(messages), 60)
     assert committed(cluster.kafka, topic) == expected

@@ -14,6 +14,7 @@ from ratchet.ledger.work import OffsetRange
 from ratchet.source.fetch import reader
 from ratchet.source.fetch.reader import ColumnarReading, ColumnarSource
 from ratchet.source.kafka import Kafka
+from tests.kafka.replicas import wait_for_replicas
 from tests.source.topics import make_topic, producer, rows, stable_ranges, witnessed, write_everything
 from tests.spark.test_three_brokers import BROKERS, came_back, state
 from tests.until import until
@@ -40,14 +41,10 @@ def client(cluster):
         yield client
 
 
-def replicated(cluster: Stack, client: Kafka, partitions: int = 1) -> str:
+def replicated(cluster: Stack, partitions: int = 1) -> str:
     topic = make_topic(cluster.kafka, partitions, replicas=3)
-    in_sync(client, topic)
+    wait_for_replicas(cluster.kafka, topic)
     return topic
-
-
-def in_sync(client: Kafka, topic: str) -> None:
-    until("every replica is in sync", lambda: all(len(isr) == 3 for _, isr in state(client, topic).values()), 60)
 
 
 def fill(cluster: Stack, topic: str, partition: int = 0) -> None:
@@ -66,7 +63,7 @@ def is_exact(reading: ColumnarReading, first: list, topic: str, partitions: int 
 
 
 def test_it_is_exact_though_the_leader_is_killed_in_the_middle(cluster, client, said):
-    topic = replicated(cluster, client, 3)
+    topic = replicated(cluster, 3)
     for partition in range(3):
         fill(cluster, topic, partition)
     victim, _ = state(client, topic)[1]
@@ -81,13 +78,13 @@ def test_it_is_exact_though_the_leader_is_killed_in_the_middle(cluster, client, 
     # Whoever led before has written everything; a later leader may have written nothing.
     assert set(reading.leader_epochs) == {(topic, p) for p in range(3)}
     until("the broker is started again", lambda: came_back(cluster, said, victim, pid))
-    in_sync(client, topic)
+    wait_for_replicas(cluster.kafka, topic)
 
 
 def test_it_is_exact_though_the_leader_falls_silent(cluster, client, monkeypatch):
     monkeypatch.setattr(reader, "ANSWER_SECONDS", 3)
     monkeypatch.setattr("ratchet.source.wire.ANSWER_SECONDS", 3)
-    topic = replicated(cluster, client)
+    topic = replicated(cluster)
     fill(cluster, topic)
     victim, _ = state(client, topic)[0]
     pid = cluster.pids()[BROKERS[victim]]
@@ -98,12 +95,12 @@ def test_it_is_exact_though_the_leader_falls_silent(cluster, client, monkeypatch
             is_exact(reading, first, topic)
         finally:
             os.kill(pid, signal.SIGCONT)
-    in_sync(client, topic)
+    wait_for_replicas(cluster.kafka, topic)
 
 
 def test_every_codec_and_transactions_across_a_change_of_leader(cluster, client, said):
     """Aborted transactions are listed anew by the new leader, also those that began before its first answer."""
-    topic = replicated(cluster, client)
+    topic = replicated(cluster)
     write_everything(cluster.kafka, topic, 1, rounds=4)
     victim, _ = state(client, topic)[0]
     pid = cluster.pids()[BROKERS[victim]]
@@ -113,7 +110,7 @@ def test_every_codec_and_transactions_across_a_change_of_leader(cluster, client,
     os.kill(pid, signal.SIGKILL)
     found = [*first, *rows(reading)]
     until("the broker is started again", lambda: came_back(cluster, said, victim, pid))
-    in_sync(client, topic)
+    wait_for_replicas(cluster.kafka, topic)
     assert Counter(found) == Counter(witnessed(cluster.kafka, ranges))
 
 

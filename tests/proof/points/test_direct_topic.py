@@ -21,7 +21,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.protocol.begin_result import Begun
 from ratchet.source.kafka import Kafka
 from tests.kafka.direct import DirectTopic, raw_records, spec_into
-from tests.kafka.test_producer_three_brokers import wait_for_replicas
+from tests.kafka.replicas import wait_for_replicas
 from tests.ledger.staging import Log, a_try, positions
 from tests.source.topics import make_topic
 from tests.spark.test_three_brokers import BROKERS, state
@@ -128,10 +128,10 @@ def test_a_leader_change_during_publication(trials, cluster, point):
         os.kill(cluster.pids()[BROKERS[leader]], signal.SIGKILL)
         armoury.resume("line")
         until("another broker leads", lambda: state(client, topic)[partition][0] not in (leader, -1), 90)
-        wait_for_replicas(client, topic)
+        wait_for_replicas(cluster.kafka, topic)
 
     with Kafka(cluster.kafka) as client:
-        wait_for_replicas(client, topic)
+        wait_for_replicas(cluster.kafka, topic)
         trials.run(COMMIT)
         partition = raw_records(cluster.kafka, topic)[0][0]
         armoury.stall("line", "SEND_BATCHES #3")
