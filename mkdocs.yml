@@ -88,6 +88,7 @@ nav:
       - operations/retention.md
       - operations/repair-delta.md
       - operations/upgrade.md
+      - operations/older-ledgers.md
       - operations/convert-format-1.md
       - operations/move.md
   - Reference:
