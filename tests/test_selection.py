@@ -80,6 +80,7 @@ def test_options_select_by_marker(tmp_path, monkeypatch, option, expected):
     (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n all\n cluster\n")
     (tmp_path / "test_marked.py").write_text(MARKED_TESTS)
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
     command = [sys.executable, "-m", "pytest", "-p", "tests.selection", "--collect-only", "-q", str(tmp_path), option]
     output = subprocess.check_output(command, cwd=TESTS.parent, text=True)
     assert [line.partition("::test_")[2] for line in output.splitlines() if "::test_" in line] == expected
