@@ -7,6 +7,7 @@ import os
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any
 
 import structlog
@@ -17,6 +18,9 @@ from ratchet.ledger.work import Claim, SliceToken
 
 FORM = "RATCHET_LOGS"
 """How the lines of a process of ours look: `text`, or `json` for one JSON object a line."""
+
+open_steps: ContextVar[list[str]] = ContextVar("open_steps")
+"""The open `progress_step` blocks, outermost first. The thread that logs a task's progress reads this list."""
 
 
 def get_logger() -> Any:
@@ -78,3 +82,14 @@ def about(subject: Claim | SliceToken | str) -> Iterator[None]:
     """Bind the subject to every line written in this block, by this library or by any other."""
     with bound_contextvars(**context_of(subject)):
         yield
+
+
+@contextmanager
+def progress_step(description: str) -> Iterator[None]:
+    """Name the block in a slow task's progress line, such as "merging sink 'orders'". This logs nothing itself."""
+    steps = open_steps.get([])
+    steps.append(description)
+    try:
+        yield
+    finally:
+        steps.remove(description)

@@ -11,6 +11,7 @@ from ratchet.airflow import progress
 from ratchet.airflow.attend import attend
 from ratchet.airflow.connect import ConnectJob
 from ratchet.airflow.progress import log_progress, set_detail
+from ratchet.logs import progress_step
 from tests.until import until
 
 from .rig import SINK, numbered, spec_of
@@ -34,7 +35,7 @@ def test_slow_job_logs_its_spark_tasks(rig, spark_connect, monkeypatch):
     job = ConnectJob(spark_connect.spark, spec, work, rig.ledger, rig.servers)
     with capture_logs() as logs, log_progress("processing"):
         attend(job, rig.ledger, rig.claim, spec.lease_seconds)
-    pattern = r"Still processing \(.* elapsed\): 0 of 1 Spark task finished, 1 running\."
+    pattern = r"Still processing \(.* elapsed\): 0 of 1 Spark task finished, 1 running\.( Current step: .+)?"
     assert any(re.fullmatch(pattern, entry["event"]) for entry in logs), logs
 
 
@@ -50,6 +51,8 @@ def test_innermost_activity_is_logged_repeatedly(monkeypatch):
     with capture_logs() as logs, log_progress("running"):
         with log_progress("committing transaction 7"):
             set_detail("3 of 4 sinks")
+            with progress_step("merging"), progress_step("updating totals"):
+                expect(r"Still committing transaction 7 \(.*\): 3 of 4 sinks\. Current step: updating totals\.")
             expect(r"Still committing transaction 7 \(0:00:\d\d elapsed\): 3 of 4 sinks\.")
         expect(r"Still running \(0:00:\d\d elapsed\)\.")
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import numpy as np
 import pyarrow as pa
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ratchet.sinks.spans import Span, are_disjoint
+from ratchet.sinks.spans import Span, are_disjoint, may_contain
 
 positions = st.lists(st.tuples(st.integers(0, 2), st.integers(0, 9), st.integers(0, 2)), max_size=12)
 cuts = st.lists(st.integers(0, 12), max_size=3)
@@ -30,7 +31,22 @@ def test_a_span_is_known_where_positions_ascend_in_each_partition_wherever_batch
     of = {p: [(o, n) for q, o, n in rows if q == p] for p in {p for p, _, _ in rows}}
     ascends = all(places == sorted(set(places)) for places in of.values())
     expected = {p: (places[0][0], places[-1][0]) for p, places in of.items()} if ascends else None
-    assert followed(rows, ends).known == expected
+    known = followed(rows, ends).known
+    assert (known and {p: span[:2] for p, span in known.items()}) == expected
+
+
+@given(positions, cuts)
+def test_span_contains_exactly_the_offsets_with_rows(rows, ends):
+    interleaved = sorted(set(rows), key=lambda row: row[1:])
+    for partition, span in followed(interleaved, ends).known.items():
+        contained = {offset for offset in range(11) if may_contain(np.array([offset]), *span)}
+        assert contained == {o for p, o, _ in rows if p == partition}
+
+
+def test_gaps_beyond_the_limit_may_contain_rows(monkeypatch):
+    monkeypatch.setattr("ratchet.sinks.spans.MAX_GAPS", 1)
+    span = followed([(0, offset, 0) for offset in (0, 2, 4)], [2]).known[0]
+    assert [offset for offset in range(6) if may_contain(np.array([offset]), *span)] == [0, 2, 3, 4]
 
 
 @given(positions, positions)

@@ -12,7 +12,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from ratchet.ledger.work import counted
-from ratchet.logs import get_logger
+from ratchet.logs import get_logger, open_steps
 
 if TYPE_CHECKING:
     from pyspark.sql.connect.shell.progress import StageInfo
@@ -24,11 +24,15 @@ INTERVAL_SECONDS = 30.0
 class _Activity:
     description: str
     detail: str | None = None
+    steps: list[str] = field(default_factory=list)
     started: float = field(default_factory=monotonic)
 
     def __str__(self) -> str:
         elapsed, detail = timedelta(seconds=round(monotonic() - self.started)), self.detail
-        return f"Still {self.description} ({elapsed} elapsed)" + (f": {detail}." if detail else ".")
+        line = f"Still {self.description} ({elapsed} elapsed)" + (f": {detail}." if detail else ".")
+        # Another thread may empty the list at any time.
+        innermost = self.steps[-1:]
+        return f"{line} Current step: {innermost[0]}." if innermost else line
 
 
 _activities: ContextVar[list[_Activity] | None] = ContextVar("activities", default=None)
@@ -41,7 +45,7 @@ _current: ContextVar[_Activity | None] = ContextVar("activity", default=None)
 def log_progress(description: str) -> Iterator[None]:
     """Log "Still <description>" at intervals while the block runs. If blocks are nested, only the innermost logs."""
     activity = _Activity(description)
-    outer = _current.set(activity)
+    outer, outer_steps = _current.set(activity), open_steps.set(activity.steps)
     if stack := _activities.get():
         stack.append(activity)
         try:
@@ -49,6 +53,7 @@ def log_progress(description: str) -> Iterator[None]:
         finally:
             stack.remove(activity)
             _current.reset(outer)
+            open_steps.reset(outer_steps)
         return
     stack, finished = [activity], Event()
     # A thread, because the task may be blocked in a single call to a server.
@@ -60,6 +65,7 @@ def log_progress(description: str) -> Iterator[None]:
     finally:
         _activities.reset(token)
         _current.reset(outer)
+        open_steps.reset(outer_steps)
         finished.set()
         thread.join()
 

@@ -349,7 +349,7 @@ class WriterRow(_Row):
     schema: str
     relation: str
     rows: int
-    spans: Mapping[str, list[int]] | None
+    spans: Mapping[str, list[Any]] | None
     """{partition: [first, last offset]}; None where positions do not ascend."""
     positions: bytes | None = None
 

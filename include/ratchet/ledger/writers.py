@@ -16,8 +16,8 @@ from ratchet.ledger.rows import Transaction, WriterRow
 from ratchet.ledger.schema import DELTA_SCHEMA, writers
 from ratchet.ledger.work import Relation, SliceToken, Tag
 
-Spans = Mapping[int, tuple[int, int]]
-"""{partition: (first, last offset)} of what a writer has written."""
+Spans = Mapping[int, tuple[int, int] | tuple[int, int, str]]
+"""{partition: (first offset, last offset, optionally encoded gaps)} of what a writer has written."""
 
 
 def new_number() -> int:

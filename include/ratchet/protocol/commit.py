@@ -37,7 +37,7 @@ from ratchet.ledger.transactions import (
     read_transaction,
 )
 from ratchet.ledger.work import Claim, clause, turn_of
-from ratchet.logs import get_logger
+from ratchet.logs import get_logger, progress_step
 from ratchet.protocol import (
     cutoffs,
     decoders,
@@ -194,7 +194,8 @@ def _commit_in_turn(
         checked = check_files()
         with ledger.begin() as conn:
             # Step 3
-            line = lock_pipeline(conn, spec.name)
+            with progress_step("waiting for the commit lock"):
+                line = lock_pipeline(conn, spec.name)
             assert line is not None, "a foreign key holds each transaction to its pipeline"
             row = read_transaction(conn, spec.name, claim.txid, lock=True)
             ended = _ended(row, claim)
@@ -217,7 +218,8 @@ def _commit_in_turn(
             for summary in deliver_pending(ledger, spec, opens):
                 get_logger().info(summary)
         elif advanced.leftovers is not None:
-            orphans.clear(ledger, advanced.leftovers)
+            with progress_step("deleting the rows of failed attempts"):
+                orphans.clear(ledger, advanced.leftovers)
         else:
             return _say(replace(advanced, committed=done), row)
 
@@ -386,7 +388,11 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
     applied: dict[str, Applied] = {}
     committers = Committers(conn, spec, row)
     for sink, of in deltas(conn, spec, line, row):
-        with failing(spec, sink.name), updating_totals(conn, spec, row, sink, of, applied):
+        with (
+            progress_step(f"merging sink {sink.name!r}"),
+            failing(spec, sink.name),
+            updating_totals(conn, spec, row, sink, of, applied),
+        ):
             key_collisions.check(conn, spec, line, row, sink)
             committers.watch(sink, of)
             applied[sink.name] = sink.fold(conn, of)
@@ -487,10 +493,11 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
             if sink.name in repaired:
                 applied[sink.name] = repair.apply(conn, row, sink, of)
             continue
-        with failing(spec, sink.name):
+        with progress_step(f"replacing the rows of sink {sink.name!r}"), failing(spec, sink.name):
             committers.watch(sink, of)
             replaced.append((sink, of, sink.replace(conn, of, before.head)))
-    line = lock_pipeline(conn, spec.name)
+    with progress_step("waiting for the commit lock"):
+        line = lock_pipeline(conn, spec.name)
     now = read_transaction(conn, spec.name, claim.txid, claim.revision, lock=True)
     _check_epoch(now, claim, epoch)
     if _ended(now, claim):
@@ -509,7 +516,11 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         raise _IsBehind
     contenders = cutoffs.contenders(conn, line, replaced)
     for sink, of, left in replaced:
-        with failing(spec, sink.name), updating_totals(conn, spec, now, sink, of, applied, left):
+        with (
+            progress_step(f"merging sink {sink.name!r}"),
+            failing(spec, sink.name),
+            updating_totals(conn, spec, now, sink, of, applied, left),
+        ):
             key_collisions.check(conn, spec, line, now, sink)
             committers.before_refold(sink, left)
             applied[sink.name] = sink.refold(conn, of, left, line.head)

@@ -14,7 +14,7 @@ from sqlalchemy.exc import OperationalError
 from ratchet.errors import Refused
 from ratchet.ledger.connection import IDLE_SECONDS, driver_of
 from ratchet.ledger.rows import Transaction
-from ratchet.logs import get_logger
+from ratchet.logs import get_logger, progress_step
 from ratchet.protocol.batch import open_batch
 from ratchet.protocol.fold import Failed
 from ratchet.sinks.changes import Changes
@@ -78,6 +78,7 @@ class Committers:
         row, label = self._row, f"committer {committer.function}"
         try:
             with (
+                progress_step(f"running {label}"),
                 closing(UserCode(committer.function, committer.timeout, private=self._spec.private)) as code,
                 open_batch(self._conn, code, row.txid, row.revision, self._changes) as batch,
             ):

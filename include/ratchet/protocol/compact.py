@@ -14,6 +14,7 @@ from ratchet.ledger.schema import pipelines, prunes, targets, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, lock_rows
 from ratchet.ledger.work import counted
+from ratchet.logs import progress_step
 from ratchet.protocol.kept_horizon import unheld_until
 from ratchet.sinks import exchanged
 from ratchet.sinks.lookup import all_sinks_of
@@ -64,7 +65,7 @@ def compact(ledger: Ledger, spec: Pipeline) -> str | None:
     # Step 2
     merged, fewer, started = line.merged, 0, time.monotonic()
     while merged < until:
-        with ledger.begin() as conn:
+        with progress_step(f"compacting the deltas after transaction {merged}"), ledger.begin() as conn:
             merged, gone = _merge_some(conn, spec.name, keyed, until)
         fewer += gone
         if time.monotonic() - started > STEPS_SECONDS:

@@ -15,6 +15,7 @@ from ratchet.ledger.prebuilt import NOW
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_line
+from ratchet.logs import progress_step
 from ratchet.protocol import keeping
 from ratchet.protocol.applied import voted_of
 from ratchet.protocol.failures import first_line, refers_to_nothing, sqlstate_of
@@ -112,7 +113,7 @@ def updating_totals(
     for totals, update in zip(dependents, updates, strict=True):
         # Read from the ledger, which can have destinations that this process's spec lacks.
         log = totals.name in exchanged.sinks_with_destinations(conn, spec.name)
-        with failing(spec, totals.name):
+        with progress_step(f"updating totals {totals.name!r}"), failing(spec, totals.name):
             applied[totals.name] = update.apply(row.revision, log=log)
         if log and (renamed := renames.load(conn, spec.name, totals)):
             applied[totals.name]["renames"] = len(renamed)
@@ -123,7 +124,7 @@ def check_constraints(conn: Connection, spec: Pipeline) -> None:
 
     At COMMIT, a violation would roll back the whole group of transactions without showing which one caused it.
     """
-    with failing(spec, "a deferred constraint"):
+    with progress_step("checking deferred constraints"), failing(spec, "a deferred constraint"):
         conn.exec_driver_sql("set constraints all immediate; set constraints all deferred")
 
 

@@ -14,9 +14,10 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_row, move, read_transaction
+from ratchet.logs import progress_step
 from ratchet.protocol import stricter_decoders, waivers
 from ratchet.protocol.applied import newest_whole, voted_of
-from ratchet.protocol.gate_kinds import Gate, Prepared
+from ratchet.protocol.gate_kinds import Answer, Gate, Prepared
 from ratchet.protocol.offsets import sink_starts
 from ratchet.protocol.votes import read_votes, rows_of
 from ratchet.sinks import stage
@@ -39,7 +40,7 @@ def judge(ledger: Ledger, spec: Pipeline, row: Transaction) -> None:
         erased = record_erasures.count(conn, spec.name, row.txid) if row.revision else 0
         skipping = frozenset(sink_starts.for_transaction(conn, spec, row.txid))
         prepared = replace(_prepared(conn, spec, row), erased=erased, skipping=skipping)
-        said = {gate.title: cast(Gate, gate).ask(conn, prepared) for gate in spec.gates}
+        said = {gate.title: _ask(conn, cast(Gate, gate), prepared) for gate in spec.gates}
         said = {gate.title: waivers.reconsider(conn, row, gate, prepared, said[gate.title]) for gate in spec.gates}
         if is_upgrade and (objection := stricter_decoders.objection(conn, prepared)):
             said[stricter_decoders.TITLE] = objection
@@ -57,6 +58,11 @@ def judge(ledger: Ledger, spec: Pipeline, row: Transaction) -> None:
             history.record(conn, now, who=row.run_id, move="verdict", detail={"gates": said})
     if noes:
         raise Refused(f"{row.pipeline}: {row} is aborted: {'; '.join(noes)}")
+
+
+def _ask(conn: Connection, gate: Gate, prepared: Prepared) -> Answer:
+    with progress_step(f"evaluating gate {gate.title!r}"):
+        return gate.ask(conn, prepared)
 
 
 def _is_over(now: Transaction, row: Transaction) -> bool:

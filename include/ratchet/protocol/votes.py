@@ -23,6 +23,7 @@ from ratchet.ledger.schema import slices
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_transaction
 from ratchet.ledger.work import Claim, Relation, SinkVote, SliceToken, SliceWork, Vote, counted
+from ratchet.logs import progress_step
 from ratchet.protocol import code_versions, cutoffs, keeping, key_exemptions, row_limits, tombstones
 from ratchet.protocol.failures import other_code
 from ratchet.protocol.offsets import sink_starts
@@ -32,7 +33,7 @@ from ratchet.protocol.prepare import Prepared, prepare_if_complete
 from ratchet.sinks import delta, positions, stage
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Rows, Sink
-from ratchet.sinks.spans import are_disjoint
+from ratchet.sinks.spans import are_disjoint, may_contain
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
 _GONE = "its written rows are missing"
@@ -315,16 +316,19 @@ def _fault(conn: Connection, spec: Pipeline, token: SliceToken, vote: Vote) -> s
     for sink in sinks:
         said = vote.sinks[sink.name]
         rows[sink.name] = Rows(relations[sink.name], token.txid, said.writers, said.rows)
-        fault = _writers_fault(said, sink.name, token, found) or _rows_fault(conn, sink, rows[sink.name], vote, found)
+        with progress_step(f"validating the rows of sink {sink.name!r}"):
+            fault = _writers_fault(said, sink.name, token, found)
+            fault = fault or _rows_fault(conn, sink, rows[sink.name], vote, found)
         if sink.is_direct and len(set(said.manifests)) != len(said.writers):
             fault = fault or "the job did not report one manifest for each writer"
         if fault:
             return f"{sink.name}: {fault}"
     if row.releases is not None:
-        fault = _release_fault(conn, sinks, rows, vote, row, row.releases)
+        with progress_step("comparing the rows with the released dead letters"):
+            fault = _release_fault(conn, sinks, rows, vote, row, row.releases)
         if fault:
             return fault
-    return _overlap(conn, sinks, rows) if vote.dead_letters else None
+    return _overlap(conn, sinks, rows, found) if vote.dead_letters else None
 
 
 def _release_fault(
@@ -365,7 +369,7 @@ def _writers_fault(said: SinkVote, sink: str, token: SliceToken, found: Mapping[
 def _rows_fault(conn: Connection, sink: Sink, rows: Rows, vote: Vote, found: Mapping[int, WriterRow]) -> str | None:
     """Whether rows are of this slice, and none is there twice: by the spans of their writers where those tell."""
     told = [found[writer].spans for writer in rows.writers]
-    spans = [{int(p): (first, last) for p, (first, last) in span.items()} for span in told if span is not None]
+    spans = [{int(p): (first, last) for p, (first, last, *_) in span.items()} for span in told if span is not None]
     if len(spans) < len(told) or not are_disjoint(spans):
         return sink.fault(conn, rows, vote.ranges)
     faults = [
@@ -376,14 +380,25 @@ def _rows_fault(conn: Connection, sink: Sink, rows: Rows, vote: Vote, found: Map
     return next((fault for fault in faults if fault), None)
 
 
-def _overlap(conn: Connection, sinks: Sequence[Sink], rows: Mapping[str, Rows]) -> str | None:
+def _overlap(
+    conn: Connection, sinks: Sequence[Sink], rows: Mapping[str, Rows], found: Mapping[int, WriterRow]
+) -> str | None:
     """A record that is both a row and a dead letter, in a line; None when there is none."""
     *others, dead = sinks
+    offsets = positions.read_offsets(conn, delta.select_rows(rows[DEAD_LETTERS], dead, "_partition", "_offset"))
+
+    def may_overlap(writer: int) -> bool:
+        spans = found[writer].spans
+        return spans is None or any(may_contain(offsets(int(partition)), *span) for partition, span in spans.items())
+
     for sink in others:
-        if sink.has_positions:
-            fault = (positions if sink.is_direct else delta).overlap(
-                conn, sink, rows[sink.name], dead, rows[DEAD_LETTERS]
-            )
+        # The gaps in the writers' spans usually cover all dead letters, and then no row has to be read.
+        if sink.has_positions and any(map(may_overlap, rows[sink.name].writers)):
+            with progress_step(f"comparing the rows of sink {sink.name!r} with the dead letters"):
+                if sink.is_direct:
+                    fault = positions.overlap(conn, rows[sink.name], offsets)
+                else:
+                    fault = delta.overlap(conn, sink, rows[sink.name], dead, rows[DEAD_LETTERS])
             if fault:
                 return f"{sink.name}: {fault}"
     return None

@@ -165,7 +165,12 @@ def overlap(conn: Connection, sink: Sink, rows: Rows, dead: Sink, letters: Rows)
     written = select_rows(rows, sink, "_partition", "_offset").subquery()
     rejected = select_rows(letters, dead, "_partition", "_offset").subquery()
     same = sa.and_(written.c._partition == rejected.c._partition, written.c._offset == rejected.c._offset)
-    position = conn.execute(select(rejected).select_from(rejected.join(written, same)).limit(1)).first()
+    position = conn.execute(
+        select(rejected)
+        .select_from(rejected.join(written, same, full=True))
+        .where(func.coalesce(same, sa.false()))
+        .limit(1)
+    ).first()
     return None if position is None else overlap_message(*position)
 
 

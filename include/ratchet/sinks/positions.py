@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
-from sqlalchemy import ColumnElement, Connection, Select, select
+from sqlalchemy import ColumnElement, Connection, Select, func, select
 
 from ratchet.ledger import writers
 from ratchet.ledger.schema import dead_letter_deltas
@@ -81,9 +81,8 @@ def position_fault(conn: Connection, rows: Rows, ranges: Iterable[OffsetRange]) 
     return None
 
 
-def overlap(conn: Connection, sink: Sink, rows: Rows, dead: Sink, letters: Rows) -> str | None:
+def overlap(conn: Connection, rows: Rows, dead_offsets: Callable[[int], Numbers]) -> str | None:
     """Describe a record that is both a row and a dead letter, if there is one."""
-    dead_offsets = _offsets(conn, delta.select_rows(letters, dead, "_partition", "_offset"))
     for each in _runs(conn, rows):
         offsets = dead_offsets(each.partition)
         start, end = each.containing(offsets)
@@ -94,7 +93,7 @@ def overlap(conn: Connection, sink: Sink, rows: Rows, dead: Sink, letters: Rows)
 
 def release_fault(conn: Connection, sink: Sink, rows: Rows, taken: Iterable[ColumnElement[bool]]) -> str | None:
     """Describe a row of a release whose record is not among the released dead letters, if there is one."""
-    released = _offsets(conn, select(dead_letter_deltas.c._partition, dead_letter_deltas.c._offset).where(*taken))
+    released = read_offsets(conn, select(dead_letter_deltas.c._partition, dead_letter_deltas.c._offset).where(*taken))
     for each in _runs(conn, rows):
         offsets = released(each.partition)
         start, end = each.containing(offsets)
@@ -116,7 +115,9 @@ def _runs(conn: Connection, rows: Rows) -> Iterator[_Runs]:
         yield _Runs(int(partition[part[0]]), n[part], first[part], first[part] + length[part])
 
 
-def _offsets(conn: Connection, query: Select[*tuple[Any, ...]]) -> Callable[[int], Numbers]:
+def read_offsets(conn: Connection, query: Select[*tuple[Any, ...]]) -> Callable[[int], Numbers]:
     """Run a query for positions, and return a function that gives a partition's sorted offsets."""
-    positions = np.fromiter(map(tuple, conn.execute(query, execution_options={"yield_per": 10_000})), (np.int64, 2))
-    return lambda partition: np.sort(positions[positions[:, 0] == partition, 1])
+    partition, offset = query.subquery().c
+    packed = select(partition, func.string_agg(func.int8send(offset), b"")).group_by(partition)
+    offsets = {number: np.sort(np.frombuffer(data, ">i8").astype(np.int64)) for number, data in conn.execute(packed)}
+    return lambda number: offsets.get(number, np.empty(0, np.int64))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import zlib
+from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping
 
 import numpy as np
@@ -12,6 +14,10 @@ from ratchet.ledger.work import OffsetRange
 
 MAX_RUNS = 1_000
 """A batch that switches partitions more often than this was shuffled and is not worth tracking."""
+MAX_GAPS = 250_000
+"""The number of gaps that a writer remembers for one sink, in 16 bytes each."""
+
+Offsets = npt.NDArray[np.int64]
 
 
 class Span:
@@ -20,11 +26,15 @@ class Span:
     def __init__(self) -> None:
         self._bounds: dict[int, tuple[int, int]] | None = {}
         self._last: dict[int, tuple[int, int]] = {}
+        self._gaps: dict[int, list[Offsets]] = {}
+        self._gap_count = 0
 
     @property
-    def known(self) -> Mapping[int, tuple[int, int]] | None:
-        """The first and last offset by partition, or None if the rows may repeat a position."""
-        return self._bounds
+    def known(self) -> Mapping[int, tuple[int, int, str]] | None:
+        """The first offset, last offset and encoded gaps by partition, or None if the rows may repeat a position."""
+        if self._bounds is None:
+            return None
+        return {partition: (*bounds, _encode(self._gaps.get(partition))) for partition, bounds in self._bounds.items()}
 
     def add(self, rows: pa.Table) -> None:
         """Track rows that have `_partition`, `_offset` and optionally `_n`."""
@@ -40,9 +50,21 @@ class Span:
             return
         for first, last in zip(starts, [*(starts[1:] - 1), len(offset) - 1], strict=True):
             ends = [(int(offset[index]), int(n[index])) for index in (first, last)]
+            self._add_gaps(int(partition[first]), offset[first : last + 1])
             if not self._extend(int(partition[first]), *ends):
                 self._bounds = None
                 return
+
+    def _add_gaps(self, partition: int, offsets: Offsets) -> None:
+        """Remember the start and exclusive end of each run of offsets that has no row."""
+        if self._gap_count >= MAX_GAPS:
+            return
+        if partition in self._last:
+            offsets = np.concatenate([self._last[partition][:1], offsets])
+        before = np.flatnonzero(np.diff(offsets) > 1)
+        if len(before):
+            self._gaps.setdefault(partition, []).append(np.column_stack([offsets[before] + 1, offsets[before + 1]]))
+            self._gap_count += len(before)
 
     def _extend(self, partition: int, first: tuple[int, int], last: tuple[int, int]) -> bool:
         """Add a run of ascending rows. Return False if it does not come after the partition's earlier rows."""
@@ -53,6 +75,20 @@ class Span:
         self._bounds[partition] = (start, last[0])
         self._last[partition] = last
         return True
+
+
+def _encode(gaps: list[Offsets] | None) -> str:
+    if not gaps:
+        return ""
+    distances = np.diff(np.concatenate(gaps).ravel(), prepend=0).astype("<i8")
+    return b64encode(zlib.compress(distances.tobytes(), 1)).decode()
+
+
+def may_contain(offsets: Offsets, first: int, last: int, gaps: str = "") -> bool:
+    """Return whether one of the sorted offsets is within a partition's span and in none of its known gaps."""
+    inside = offsets[offsets.searchsorted(first) : offsets.searchsorted(last, "right")]
+    edges = np.frombuffer(zlib.decompress(b64decode(gaps)) if gaps else b"", "<i8").cumsum()
+    return bool((edges.searchsorted(inside, "right") % 2 == 0).any())
 
 
 def outside_ranges(

@@ -121,8 +121,8 @@ PLANTS = [
     plant(
         "what a vote names is not looked for",
         "protocol/votes.py",
-        "        fault = _writers_fault(said, sink.name, token, found) or "
-        "_rows_fault(conn, sink, rows[sink.name], vote, found)",
+        "        fault = _writers_fault(said, sink.name, token, found)\n"
+        "            fault = fault or _rows_fault(conn, sink, rows[sink.name], vote, found)",
         "        fault = None",
     ),
     plant(

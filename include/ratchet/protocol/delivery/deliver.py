@@ -31,7 +31,7 @@ from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.schema import destinations
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import clause
-from ratchet.logs import get_logger
+from ratchet.logs import get_logger, progress_step
 from ratchet.protocol import cleanup_errors, ownership
 from ratchet.protocol.delivery import rows as delivery_rows
 from ratchet.protocol.delivery.gaps import fill_delivered
@@ -87,7 +87,8 @@ def deliver_pending(ledger: Ledger, spec: Pipeline, opens: Open, *, first: str |
     for target in sorted(attached, key=lambda target: target.destination != first):
         if target.step < line.step:
             try:
-                summaries += _catch_up(ledger, spec, opens, target)
+                with progress_step(f"delivering to {target.destination}"):
+                    summaries += _catch_up(ledger, spec, opens, target)
             except RatchetError as error:
                 first_error = first_error or error
     if first_error:
