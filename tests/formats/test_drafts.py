@@ -56,7 +56,7 @@ def init(tmp_path, monkeypatch):
         opened = Envelope(spec.source, endpoints={"r": registry}, deletions=spec.deletion_columns).open(sample)
         types = {column.name: str(column.type) for column in spec.source.columns}
         rows = opened.rows.select(list(types)).to_pylist()
-        return SimpleNamespace(spec=spec, text=file.read_text(), output=output, types=types, rows=rows)
+        return SimpleNamespace(spec=spec, text=file.read_text(), output=output, types=types, rows=rows, layout=layout)
 
     return run
 

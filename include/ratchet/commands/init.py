@@ -50,7 +50,7 @@ def init(
         str | None,
         typer.Option("--sum", help="The columns that an accumulate sink sums, such as 'amount decimal(12,2)'."),
     ] = None,
-    transform: Annotated[bool, typer.Option("--transform", help="Also generate a transform.")] = False,
+    transform: Annotated[bool, typer.Option("--transform", help="Also generate an Arrow transform.")] = False,
     registry: Annotated[
         str | None, typer.Option(help="A schema registry connection; infer the columns from its latest schema.")
     ] = None,
@@ -67,6 +67,9 @@ def init(
     pattern: Annotated[
         str | None, typer.Option(help="Write a route for each topic whose whole name matches this regular expression.")
     ] = None,
+    dataframe: Annotated[
+        bool, typer.Option("--dataframe", help="Also generate a PySpark DataFrame transform, instead of an Arrow one.")
+    ] = False,
 ) -> None:
     """Generate and validate the spec for a new pipeline.
 
@@ -81,6 +84,7 @@ def init(
     """
     from ratchet.formats.connect.records import json_record
     from ratchet.formats.port import NoRow
+    from ratchet.operate.project.dataframe_draft import dataframe_transform
     from ratchet.operate.project.layout import Layout
     from ratchet.operate.project.registered import suggest_from_registry
     from ratchet.operate.project.review import check_compaction, checked_key, omissions, trial
@@ -89,6 +93,7 @@ def init(
     from ratchet.operate.project.topic_sample import Choices
 
     layout = Layout.current()
+    transform = transform or dataframe
 
     def ask(question: str, argument: str, given: str | None, suggestion: str | None) -> str:
         if given is None and yes and suggestion is None:
@@ -159,7 +164,7 @@ def init(
     result, rejects = trial(spec, sample.records, endpoints)
     files = layout.missing_files(with_transforms=transform) | {layout.specs / f"{name}.py": draft.spec()}
     if transform:
-        files[layout.transforms / f"{name}.py"] = draft.transform()
+        files[layout.transforms / f"{name}.py"] = dataframe_transform(spec) if dataframe else draft.transform()
     write(files)
     for path in files:
         typer.echo(f"wrote {path}")

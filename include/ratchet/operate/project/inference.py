@@ -10,6 +10,7 @@ from ratchet.formats.connect.inference import column_type
 from ratchet.formats.connect.schema import UNKNOWN, Schema
 from ratchet.formats.registry.inference import Path, column_names
 from ratchet.formats.value_types import value_type
+from ratchet.operate.project.nested_types import nested_type
 from ratchet.spec import types
 from ratchet.spec.columns import DEEPEST, Column, FieldPath
 
@@ -24,6 +25,18 @@ def field_types(records: Sequence[Record], *, flatten: bool = False) -> dict[Pat
             if schema is not UNKNOWN:
                 schemas[path] = schema
     return {path: column_type(schemas[path]) if path in schemas else value_type(values[path]) for path in values}
+
+
+def with_nested_types(
+    fields: dict[Path, types.Type], records: Sequence[Record]
+) -> tuple[dict[Path, types.Type], list[str]]:
+    """Replace `json` with structs and arrays in top-level fields without a schema. Also return notes on the rest."""
+    result, notes = dict(fields), list[str]()
+    for path, kind in fields.items():
+        if kind == types.JSON and all(record.schema.at(path) is UNKNOWN for record in records):
+            result[path], reasons = nested_type(path, [record.payload.get(path[0]) for record in records])
+            notes += reasons
+    return result, notes
 
 
 def columns_of(

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+import textwrap
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import cast
 
@@ -30,12 +31,29 @@ def render(value: object, indent: str, prefix: str = "") -> list[str]:
     if len(line) <= WIDTH:
         return [line]
     if isinstance(value, Columns):
-        return [f"{indent}{prefix}(", *(inner + _inline(part) for part in re.split("(?<=, )", value)), f"{indent}),"]
+        return [f"{indent}{prefix}(", *_column_lines(value, inner), f"{indent}),"]
     if (container := _container(value)) is None:
         return [line]
     opening, items, closing = container
     body = [each for keyword, item in items for each in render(item, inner, keyword)]
     return [f"{indent}{prefix}{opening}", *body, f"{indent}{closing},"]
+
+
+def comment(text: str, indent: str) -> list[str]:
+    """Return the lines of a comment."""
+    return textwrap.wrap(text, WIDTH, initial_indent=f"{indent}# ", subsequent_indent=f"{indent}# ")
+
+
+def _column_lines(columns: str, indent: str) -> Iterator[str]:
+    """Yield a string literal for each column, or several if its nested type is too long for one line."""
+    line, depth = "", 0
+    for part in re.split("(?<=, )", columns):
+        if line and (depth <= 0 or len(indent + _inline(line + part)) > WIDTH):
+            yield indent + _inline(line)
+            line = ""
+        line += part
+        depth += part.count("<") - part.count(">")
+    yield indent + _inline(line)
 
 
 def _inline(value: object) -> str:

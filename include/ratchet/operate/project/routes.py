@@ -13,7 +13,8 @@ from ratchet.operate.project.registered import suggest_from_registry
 from ratchet.operate.project.rendering import Call, render
 from ratchet.operate.project.review import check_compaction
 from ratchet.operate.project.sampling import json_objects, suggest
-from ratchet.operate.project.scaffold import COMMON_SETTINGS, STANDARD_IMPORTS, Draft
+from ratchet.operate.project.scaffold import STANDARD_IMPORTS, Draft
+from ratchet.operate.project.settings import setting_lines
 from ratchet.operate.project.topic_sample import Choices, Sample
 from ratchet.spec.declaration import LONGEST_ENDING, LONGEST_NAME
 from ratchet.spec.quoting import printable
@@ -108,7 +109,7 @@ def spec_module(name: str, pattern: str, drafts: Sequence[Draft], notes: Sequenc
         *route_lines(drafts, shared),
         "    ],",
         '    on_bad_row="dead_letter",',
-        *COMMON_SETTINGS,
+        *setting_lines([column for draft in drafts for column in draft.source_columns()]),
         ")",
     ]
     return "\n".join(lines) + "\n"

@@ -23,7 +23,7 @@ from ratchet.formats.port import NoRow, Use
 from ratchet.formats.wrappers import detect, unwrap
 from ratchet.operate.project.avro_records import schema_ids
 from ratchet.operate.project.correction import correct, decoding
-from ratchet.operate.project.inference import columns_of, field_types
+from ratchet.operate.project.inference import columns_of, field_types, with_nested_types
 from ratchet.operate.project.shapes import AMBIGUOUS, MARKER, Shape, classify
 from ratchet.operate.project.suggestion import Suggestion
 from ratchet.operate.project.table_keys import with_key
@@ -88,7 +88,12 @@ def suggest_value(
             hidden.update(dropped)
             # A field that may have been renamed should still be reported as drift.
             ignored = [] if added else [format_path((name,)) for name in dropped]
-        declared = columns_of({path: each for path, each in fields.items() if path[0] not in hidden})
+        fields = {path: each for path, each in fields.items() if path[0] not in hidden}
+        # A connector's objects are maps and documents, whose future keys a mirror must keep too.
+        if not shape.is_connect:
+            fields, reasons = with_nested_types(fields, rows)
+            notes += reasons
+        declared = columns_of(fields)
         if len(arrays[0]):
             declared, corrections = correct(declared, decoding(kind, options, use, *arrays))
             notes += corrections + _guesses(declared, rows)

@@ -11,6 +11,7 @@ from typing import Any
 
 from ratchet.errors import SettingsError
 from ratchet.operate.project.rendering import Call, Columns, render
+from ratchet.operate.project.settings import setting_lines
 from ratchet.operate.project.suggestion import Suggestion
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.pipeline import Pipeline
@@ -18,12 +19,6 @@ from ratchet.spec.quoting import printable
 
 SINKS = ("append", "upsert", "accumulate", "first")
 STANDARD_IMPORTS = ("from datetime import timedelta", "")
-COMMON_SETTINGS = (
-    "    # Stores whole records in the ledger database, so that backfills outlast Kafka's retention.",
-    "    keep_records=timedelta(days=400),",
-    "    # To run as records arrive, import ratchet.Arrivals and add:",
-    "    # runs=Arrivals(min_interval=timedelta(minutes=1)),",
-)
 
 
 @dataclass(frozen=True)
@@ -50,8 +45,13 @@ class Draft:
     """The name of the sink, if it is not the pipeline's."""
 
     def imports(self) -> set[str]:
-        formats = (each.name for each in self.topic_call().keywords.values() if isinstance(each, Call))
-        return {"Pipeline", "Topic", self.sink.capitalize(), *formats}
+        return {"Pipeline", "Topic", self.sink.capitalize(), *(call.name for call in self._formats())}
+
+    def source_columns(self) -> list[Column]:
+        return [column for call in self._formats() for text in call.positional for column in parse_columns(str(text))]
+
+    def _formats(self) -> list[Call]:
+        return [each for each in self.topic_call().keywords.values() if isinstance(each, Call)]
 
     def sink_call(self) -> Call:
         return Call(self.sink.capitalize(), [self.table or self.name], self._sink_arguments())
@@ -83,7 +83,7 @@ class Draft:
             *(f"# {printable(note)}" for note in self.notes),
             "PIPELINE = Pipeline(",
             *(line for name, value in arguments.items() for line in render(value, "    ", f"{name}=")),
-            *COMMON_SETTINGS,
+            *setting_lines(self.source_columns()),
             ")",
         ]
         return "\n".join(lines) + "\n"
@@ -105,7 +105,7 @@ class Draft:
         return key | {name: value for name, value in optional.items() if value}
 
     def transform(self) -> str:
-        """Return the source code of a pass-through transform."""
+        """Return the source code of a pass-through Arrow transform."""
         parameter = "records" if iskeyword(self.name) else self.name
         return (
             "import pyarrow as pa\n\n\n"

@@ -1,0 +1,52 @@
+"""The transform that `ratchet init --dataframe` writes runs on Spark, and so does the example in its comments."""
+
+import re
+import sys
+
+import pytest
+
+from ratchet.testing import Record, run
+from tests.formats import test_drafts
+from tests.formats.connect_records import change
+from tests.formats.test_nested_drafts import ODD_NAMES
+from tests.ledger.guides.example import Block
+
+init = test_drafts.init
+BASKETS = [
+    {"order": 1, "customer": dict.fromkeys(ODD_NAMES, 1), "items": [{"sku": "a"}, {"sku": "b"}]},
+    {"order": 2, "customer": None, "items": [{"sku": "c"}]},
+    {"order": 3, "customer": None, "items": []},
+]
+
+
+@pytest.fixture
+def draft_of(init, monkeypatch):
+    def create(*arguments, **options):
+        draft = init(*arguments, "--dataframe", **options)
+        monkeypatch.syspath_prepend(draft.layout.dags)
+        return draft
+
+    yield create
+    for module in ("ratchet_jobs", "ratchet_jobs.t"):
+        sys.modules.pop(module, None)
+
+
+@pytest.mark.slow(except_first=True)
+@pytest.mark.parametrize("records", [BASKETS, [BASKETS]], ids=["objects", "array"])
+def test_explode_example(draft_of, session, records):
+    draft = draft_of(records)
+    file = draft.layout.transforms / "t.py"
+    sink = re.search(r"# (Append.*)", file.read_text())[1]
+    file.write_text(re.sub(r"# (?=\S+ = )", "", file.read_text()))
+    spec = Block("python", "", draft.text.replace("sinks=[", f"sinks=[{sink}")).spec()
+    result = run(spec, records, spark=session)
+    assert result["t"] == BASKETS
+    assert sorted(row["item"]["sku"] for row in result["t_items"]) == ["a", "b", "c"]
+
+
+@pytest.mark.slow
+def test_deletions_pass_through(draft_of, session):
+    values = [change({"id": 1, "v": 1}), change({"id": 2, "v": 2}), change({"id": 1, "v": 1}, "d")]
+    keys = [{"id": 1}, {"id": 2}, {"id": 1}]
+    spec = draft_of(values, "--transform", keys=keys).spec
+    assert run(spec, list(map(Record, values, keys)), spark=session)["t"] == [{"id": 2, "v": 2}]
