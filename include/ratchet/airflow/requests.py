@@ -33,7 +33,6 @@ from ratchet.operate.runs.outcome import finish, own_commits
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.spec.pipeline import Pipeline
-from ratchet.transforms.kinds import Kind, kind_of
 
 RECHECK_SECONDS = 60
 SLOT_SECONDS = 30
@@ -48,21 +47,15 @@ def request_of(context: Any, ledger: Ledger, spec: Pipeline) -> Request | None:
 
 def concurrent_slices(task: BaseOperator, spec: Pipeline, target: SparkTarget) -> int:
     """Return how many slices the task may process at once."""
+    from ratchet.spark.engine import needs_own_session
+
     # Each submitted job needs a JVM on this worker, and a DataFrame transform need not be thread-safe.
-    if not target.connect or _uses_frames(spec):
+    if not target.connect or needs_own_session(spec):
         return 1
     # The slots of a dedicated pool count slices.
     if task.pool != DEFAULT_POOL:
         return 1
     return min(spec.max_in_flight, task.dag.max_active_tasks)
-
-
-def _uses_frames(spec: Pipeline) -> bool:
-    try:
-        return kind_of(spec) is Kind.FRAMES
-    except RatchetError:
-        # The first job meets the same error, and records it in the ledger.
-        return True
 
 
 def work(

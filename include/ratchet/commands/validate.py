@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 
@@ -16,12 +17,14 @@ from ratchet.operate.project.layout import describe_missing_dag_file
 from ratchet.operate.project.replay_limits import replay_warnings
 from ratchet.operate.project.spec_warnings import changelog_warnings, warnings_of
 from ratchet.operate.user_code import user_code_checks
+from ratchet.spec.code import local_modules
 from ratchet.spec.diagnosis import diagnose
 from ratchet.spec.loading import none_found, read_specs, shadowed
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.project import folders_of, spec_package
-from ratchet.spec.reference import load
-from ratchet.transforms.kinds import kind_of
+from ratchet.spec.reference import load, needs_spark
+from ratchet.spec.udfs import DeferredUdf
+from ratchet.transforms.kinds import Kind, kind_of
 
 
 def validate_specs() -> None:
@@ -37,9 +40,10 @@ def validate_specs() -> None:
             errors += failures
             continue
         for branch in spec.branches:
-            kind, sinks = kind_of(branch), ", ".join(sink.name for sink in branch.sinks)
-            transform = f"{branch.transform} over {kind}" if isinstance(branch.transform, str) else str(kind)
-            typer.echo(f"{spec.name}: {branch.source.title} → {transform} → {sinks}")
+            sinks = ", ".join(sink.name for sink in branch.sinks)
+            typer.echo(f"{spec.name}: {branch.source.title} → {_describe_transform(branch)} → {sinks}")
+            if unchecked := _unchecked(branch):
+                typer.echo(f"{spec.name}: {unchecked}. Run `ratchet preview {spec.name}` to check with Spark.")
             for warning in (*warnings_of(branch), *changelog_warnings(branch, specs.values())):
                 typer.echo(f"warning: {warning}", err=True)
         for warning in (*duration_warnings(spec), *replay_warnings(spec)):
@@ -65,7 +69,7 @@ def _code_errors(spec: Pipeline) -> Iterator[RatchetError]:
     checks: list[Callable[[], object]] = [
         *(partial(load, reference, field) for field, reference in spec.references),
         *(check for _, check in user_code_checks(spec)),
-        partial(_check_transform, spec),
+        partial(_kind, spec),
     ]
     for check in checks:
         try:
@@ -75,11 +79,29 @@ def _code_errors(spec: Pipeline) -> Iterator[RatchetError]:
             yield error
 
 
-def _check_transform(spec: Pipeline) -> None:
-    for branch in spec.branches:
-        if isinstance(branch.transform, str) and not callable(load(branch.transform, "transform")):
-            raise SpecError(f"Pipeline.transform: {branch.transform!r} cannot be called. Name a function.")
-    kind_of(spec)
+def _kind(spec: Pipeline) -> Kind | None:
+    """Return the transform's kind, or None if importing it needs Spark. A route's transform never gets a session."""
+    try:
+        return kind_of(spec)
+    except SpecError as error:
+        if spec.routes or not needs_spark(error):
+            raise
+        return None
+
+
+def _describe_transform(spec: Pipeline) -> str:
+    kind = _kind(spec)
+    return f"{spec.transform} over {kind}" if kind and isinstance(spec.transform, str) else str(kind or spec.transform)
+
+
+def _unchecked(spec: Pipeline) -> str | None:
+    """Describe the part of the transform's code that only Spark can check."""
+    if _kind(spec) is None:
+        return f"{spec.transform} is unchecked, because importing its module needs a Spark session"
+    for name in sorted({name for module in spec.transform_modules for name in local_modules(module)} & {*sys.modules}):
+        if any(isinstance(each, DeferredUdf) and each.has_type_string for each in vars(sys.modules[name]).values()):
+            return f"the type strings of the UDFs in {name} are unchecked"
+    return None
 
 
 def _line(subject: str, problem: str) -> str:

@@ -14,12 +14,13 @@ from py4j.protocol import Py4JError
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
-from ratchet.errors import EngineUnreachable, SettingsError
+from ratchet.errors import EngineUnreachable, SettingsError, SpecError
 from ratchet.source.properties import login_modules
 from ratchet.spark import failure, plan_cache
 from ratchet.spark.sessions import Registry, shared_ids
 from ratchet.spark.shipping.sender import send_with_session
 from ratchet.spark.shipping.snapshot import modules_for, packages_of
+from ratchet.spark.shipping.unpickling import CONNECT_MODE
 from ratchet.spark.upload.layers import Environment
 from ratchet.spark.upload.probe import bare_executors, has_reloading_workers
 from ratchet.spark.upload.uploader import Uploader
@@ -129,13 +130,13 @@ def prepared_session(
                 # ratchet's workers restart between versions. Spark's own need a session for each.
                 digests = [] if has_reloading_workers(registry) else [package.digest for package in packages]
                 preview_key = " ".join(["preview", *digests])
-        kind, is_large = kind_of(spec), plan_cache.would_fill(packages)
+        is_own, is_large = needs_own_session(spec), plan_cache.would_fill(packages)
         # Evicting plans from a shared session would disturb the other jobs in it.
-        evicts = is_large and kind.only_spark is not None
-        if kind is Kind.FRAMES:
+        evicts = is_large and (is_own or kind_of(spec).only_spark is not None)
+        if is_own:
             # This transform runs here, not in the workers.
             require_unchanged(spec.name, modules_for(spec))
-        if kind is Kind.FRAMES or evicts:
+        if is_own or evicts:
             opening = _lent_session(registry, url, spec.name, preview_key or spec.code_hash + version)
         else:
             key = preview_key or version or spec.worker_code_hash
@@ -145,11 +146,25 @@ def prepared_session(
             if uploader:
                 with watch(), _preparing(url, spec.name):
                     uploader.prepare(session)
-            else:
-                send_with_session(session, packages, preview=preview)
+            send_with_session(session, packages, preview=preview and not uploader)
+            # A module that needs the session is imported here.
+            kind_of(spec)
             yield session, watch
             if evicts:
                 plan_cache.evict(session)
+
+
+def needs_own_session(spec: Pipeline) -> bool:
+    """Whether each job on Spark Connect needs a session to itself, as that of a DataFrame transform does.
+
+    Call this in place of `kind_of` before a session is open, so that the transform's module gets Connect's classes.
+    """
+    os.environ[CONNECT_MODE] = "1"
+    try:
+        return kind_of(spec) is Kind.FRAMES
+    except SpecError:
+        # The module may need a session. If not, the job meets the same error, and records it in the ledger.
+        return True
 
 
 def needs_upload(url: str, pipeline: str) -> bool:
@@ -210,7 +225,7 @@ def _open_session(
     separator = "" if url.endswith(";") else ";" if "/;" in url else "/;"
     for session in ids:
         # The builder that takes a channel leaves to its caller to say that this process is a client.
-        os.environ["SPARK_CONNECT_MODE_ENABLED"] = "1"
+        os.environ[CONNECT_MODE] = "1"
         # Without settings this asks the server nothing yet.
         channel = DefaultChannelBuilder(f"{url}{separator}session_id={session}", list(_KEEPALIVE.items()))
         opened = ConnectSession.builder.channelBuilder(channel).create() if activate else ConnectSession(channel)

@@ -18,7 +18,7 @@ from ratchet.spark import worker_lane
 from ratchet.spark.intake import Intake, parts_of, spark_source_reason
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline
-from ratchet.transforms.kinds import kind_of
+from ratchet.transforms.kinds import spark_reason
 from ratchet.values.withheld import WITHHELD
 
 MAX_ROWS = 1000
@@ -55,7 +55,7 @@ def preview(spec: Pipeline, work: SliceWork, servers: Servers, spark: SparkSessi
 
 def _run_locally(spec: Pipeline, work: SliceWork, servers: Servers) -> dict[str, pa.Table]:
     """Run the tasks of the worker path sequentially, without Spark."""
-    reason = kind_of(spec).only_spark or spark_source_reason(spec.source, servers.kafka)
+    reason = spark_reason(spec) or spark_source_reason(spec.source, servers.kafka)
     if reason:
         raise SettingsError(f"{spec.name}: this requires Spark because {reason}. Set RATCHET_SPARK=sc://HOST:15002")
     parts = parts_of(work.ranges)

@@ -11,9 +11,8 @@ from pyspark.sql import SparkSession
 
 from ratchet.source.client_pool import ClientPool
 from ratchet.spark import failure
-from ratchet.spark.engine import Watch, prepared_session, session_for
+from ratchet.spark.engine import Watch, needs_own_session, prepared_session, session_for
 from ratchet.spec.pipeline import Pipeline
-from ratchet.transforms.kinds import Kind, kind_of
 
 MAX_AGE_SECONDS = 30
 """An older client that no job is using is replaced, because its session may have expired during a long commit."""
@@ -32,7 +31,7 @@ class TaskSession:
     @contextmanager
     def use(self, kafka: Mapping[str, str]) -> Generator[SparkSession]:
         """Provide a session for one job, as `session_for` does."""
-        if kind_of(self._spec) is Kind.FRAMES:
+        if needs_own_session(self._spec):
             with session_for(self._spec, self._url, kafka) as session:
                 yield session
             return

@@ -16,7 +16,7 @@ from ratchet.spark import worker_lane
 from ratchet.spark.intake import Intake, parts_of
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-from ratchet.transforms.kinds import kind_of
+from ratchet.transforms.kinds import spark_reason
 from ratchet.values.endpoint import Endpoint
 
 
@@ -34,7 +34,7 @@ def failing(
     """
     if spark is not None:
         return slices.failing(spark, spec, works, ledger_url, endpoints)
-    only_spark = kind_of(spec).only_spark
+    only_spark = spark_reason(spec)
     if only_spark:
         raise SettingsError(f"{spec.name}: this requires Spark because {only_spark}. Set RATCHET_SPARK=sc://HOST:15002")
     errors: Counter[str] = Counter()

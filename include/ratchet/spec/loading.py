@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import pkgutil
 import re
 import sys
@@ -15,6 +14,7 @@ from ratchet.errors import SpecError
 from ratchet.spec import project
 from ratchet.spec.imported import recording_imports
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.reference import import_user_module
 
 _LITERAL_NAME = re.compile(rb"""^PIPELINE = Pipeline\(\s*name=["']([\w.-]+)["'],""", re.MULTILINE)
 
@@ -102,14 +102,14 @@ def modules() -> list[str]:
             f"{project.VARIABLE} names {name!r}, but there is no such package. "
             f"Put it into {project.dags_folder()}, or correct the variable."
         )
-    return [f"{name}.{found.name}" for found in pkgutil.iter_modules(importlib.import_module(name).__path__)]
+    return [f"{name}.{found.name}" for found in pkgutil.iter_modules(import_user_module(name).__path__)]
 
 
 def _read(where: str) -> list[Pipeline]:
     """A module's PIPELINE, or else its PIPELINES; SpecError if they have other types, or it cannot be imported."""
     try:
         with recording_imports():
-            module = importlib.import_module(where)
+            module = import_user_module(where)
         spec, listed = getattr(module, "PIPELINE", None), getattr(module, "PIPELINES", ())
     except SpecError:
         raise

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import hashlib
-import importlib
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
 from typing import Annotated, Any, Literal, cast
 
 from pydantic import AfterValidator, Field, InstanceOf, SerializeAsAny, ValidationInfo, field_validator, model_validator
 
-from ratchet.errors import SpecError
 from ratchet.spec import code, hashing
 from ratchet.spec.calendar import check_time_zone
 from ratchet.spec.committer import Committer
@@ -20,7 +18,7 @@ from ratchet.spec.durations import capped_seconds
 from ratchet.spec.event_time import EventColumn, event_time_problems
 from ratchet.spec.parts import Arrivals, DeclaredGate, DeclaredSink
 from ratchet.spec.periods import Periods
-from ratchet.spec.reference import References
+from ratchet.spec.reference import References, load
 from ratchet.spec.routes import FUNCTION, Route, check_routes, combined_source
 from ratchet.spec.source import DeletionColumns, Topic
 from ratchet.spec.sql import Sql
@@ -368,11 +366,7 @@ class Pipeline(Declaration, frozen=True):
         """The transform function, None where there is none, or statements; SpecError if it cannot be imported."""
         if not isinstance(self.transform, str):
             return None
-        module, _, function = self.transform.partition(":")
-        try:
-            return getattr(importlib.import_module(module), function)
-        except (ImportError, AttributeError) as error:
-            raise SpecError(f"Pipeline.transform: {self.transform!r} cannot be imported: {error}") from error
+        return load(self.transform, "transform", private=self.private)
 
     @property
     def references(self) -> Iterator[tuple[str, str]]:

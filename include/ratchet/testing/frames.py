@@ -17,6 +17,7 @@ from ratchet.spark.decode import good_fields
 from ratchet.spark.engine import SETTINGS
 from ratchet.spark.failure import explained
 from ratchet.spark.result import letters_of, rows_of
+from ratchet.spark.shipping.sender import sending_in_test
 from ratchet.spark.statements import sql_errors
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
@@ -25,8 +26,8 @@ def transformed(
     spec: Pipeline, rows: pa.RecordBatch, txn_time: datetime, session: SparkSession | None
 ) -> dict[str, pa.Table]:
     """{sink: what the transform gives it, with positions}; raises what a job of the DataFrame lane raises."""
-    spark = session or _local()
-    with explained(spec.name, str(spec.transform), lambda: None, spec.private):
+    spark = session or local_session()
+    with explained(spec.name, str(spec.transform), lambda: None, spec.private), sending_in_test(spark, spec):
         good = spark.createDataFrame(pa.Table.from_batches([rows]), StructType(good_fields(spec.source)))
         result = frame_lane.apply_transform(spec, txn_time, good)
         given = {**result, DEAD_LETTERS: letters_of(spec, result[DEAD_LETTERS])} if DEAD_LETTERS in result else result
@@ -39,7 +40,7 @@ def _taken(spec: Pipeline, name: str, rows: DataFrame) -> pa.Table:
         return rows.toArrow()
 
 
-def _local() -> SparkSession:
+def local_session() -> SparkSession:
     """The session of this process, or a new one of one thread, which ends with it."""
     require("spark", "Testing a DataFrame or SQL transform without passing a Spark session")
     # Those of its workers that are not started by a person's PYSPARK_PYTHON must find this library.

@@ -32,7 +32,7 @@ from ratchet.spec.key_rule import may_merge_times
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import is_document
 from ratchet.testing.records import TIME, batch_of
-from ratchet.transforms.kinds import kind_of
+from ratchet.transforms.kinds import kind_of, spark_reason
 from ratchet.transforms.lookups import provided
 from ratchet.transforms.routing import transform_of
 from ratchet.transforms.screen import Screen
@@ -144,6 +144,10 @@ def outputs_of(
     opened = reject_late(opened, work.cutoff if work else cutoff)
     if tally is not None:
         tally.add_period_times(opened, spec.close)
+    if spark is None and spark_reason(spec):
+        from ratchet.testing.frames import local_session
+
+        spark = local_session()
     if kind_of(spec).only_spark:
         from ratchet.testing.frames import transformed
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
 from enum import StrEnum
-from typing import Any, get_type_hints
+from typing import get_type_hints
 
 from ratchet.errors import SpecError
 from ratchet.spec.imported import recording_imports
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.reference import needs_spark
 from ratchet.spec.sql import Sql
 
 
@@ -59,7 +59,7 @@ def kind_of(spec: Pipeline) -> Kind:
     else:
         with recording_imports():
             function = spec.load_transform()
-        kind = Kind.NONE if function is None else kind_of_function(function, str(spec.transform))
+        kind = Kind.NONE if spec.transform is None else kind_of_function(function, str(spec.transform))
     for sink in spec.sinks if kind.only_spark else ():
         if sink.is_direct and sink.destinations[0].is_log:
             raise SpecError(
@@ -69,8 +69,20 @@ def kind_of(spec: Pipeline) -> Kind:
     return kind
 
 
-def kind_of_function(function: Callable[..., Any], named: str) -> Kind:
+def spark_reason(spec: Pipeline) -> str | None:
+    """Return why the transform cannot run without Spark, or None if it can. This needs no session."""
+    try:
+        return kind_of(spec).only_spark
+    except SpecError as error:
+        if needs_spark(error):
+            return "its transform's module uses Spark when it is imported"
+        raise
+
+
+def kind_of_function(function: object, named: str) -> Kind:
     """The kind of one function, which a spec names so."""
+    if not callable(function):
+        raise SpecError(f"Pipeline.transform: {named!r} cannot be called. Name a function.")
     parameters = list(inspect.signature(function).parameters.values())
     if len([p for p in parameters if p.default is p.empty and p.kind is not p.VAR_KEYWORD]) != 1:
         raise SpecError(

@@ -14,13 +14,13 @@ from concurrent.futures import Future
 from contextvars import copy_context
 from dataclasses import dataclass, field
 from datetime import timedelta
-from importlib import import_module
 from queue import Empty, SimpleQueue
 from threading import Lock, Thread
 from time import monotonic
 from types import NoneType
 from typing import Any, TypeVar
 
+from ratchet.spec.reference import import_user_module
 from ratchet.values.own_code import Frame, frames_of, listed, package_of, place
 from ratchet.values.withheld import postgres_said
 
@@ -76,7 +76,9 @@ class UserCode:
     def load(self) -> Any:
         """Import the function or class. Raises UserCodeError."""
         module, _, name = self._reference.partition(":")
-        return self.call(f"the import of {self._reference}", lambda: getattr(import_module(module), name), returns=None)
+        return self.call(
+            f"the import of {self._reference}", lambda: getattr(import_user_module(module), name), returns=None
+        )
 
     def call(
         self,

@@ -10,4 +10,4 @@ session = spark_fixtures.session
 @pytest.fixture(autouse=True)
 def sandbox_on_spark_connect(request, monkeypatch):
     """PySpark cannot mix a Sandbox's local session with the Connect sessions of other tests in one process."""
-    monkeypatch.setattr("ratchet.testing.frames._local", lambda: request.getfixturevalue("session"))
+    monkeypatch.setattr("ratchet.testing.frames.local_session", lambda: request.getfixturevalue("session"))

@@ -10,7 +10,8 @@ from __future__ import annotations
 import importlib
 import pickle
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import cache
 from typing import Any, cast
@@ -21,8 +22,9 @@ from pyspark.serializers import CloudPickleSerializer
 from pyspark.sql import SparkSession
 
 from ratchet.spark.shipping.importer import label_of
-from ratchet.spark.shipping.snapshot import Package, digests
+from ratchet.spark.shipping.snapshot import Package, digests, modules_for, packages_of
 from ratchet.spark.version_check import library_check
+from ratchet.spec.pipeline import Pipeline
 
 Wrap = Callable[[bytes], bytes]
 _CLIENTS: WeakKeyDictionary[object, Wrap] = WeakKeyDictionary()
@@ -36,14 +38,48 @@ def send_with_session(session: SparkSession, packages: Sequence[Package], *, pre
 
 def send_with_application(packages: Sequence[Package]) -> None:
     """Send the packages with all functions of this submitted application."""
-    wrap = wrapper(packages, preview=False)
+    _hook_classic(wrapper(packages, preview=False))
+
+
+@contextmanager
+def sending_in_test(session: SparkSession, spec: Pipeline) -> Iterator[None]:
+    """Send a pipeline's packages with the functions of this block, in any session.
+
+    Workers without this version of ratchet import their own copy of the packages.
+    """
+
+    def load(shipped: bytes, plain: bytes, check: bytes) -> object:
+        try:
+            pickle.loads(check)()
+        except Exception:
+            return pickle.loads(plain)
+        return pickle.loads(shipped)
+
+    def wrap(command: bytes) -> bytes:
+        shipped = wrapper(packages_of(modules_for(spec)), preview=False)(command)
+        return cloudpickle.dumps(_Call(load, (shipped, command, cloudpickle.dumps(library_check()))))
+
+    with ExitStack() as stack:
+        if not hasattr(session, "session_id"):
+            stack.callback(_hook_classic(wrap))
+        elif session.client not in _CLIENTS:
+            _hook_connect()
+            _CLIENTS[session.client] = wrap
+            stack.callback(_CLIENTS.pop, session.client)
+        yield
+
+
+def _hook_classic(wrap: Wrap) -> Callable[[], None]:
+    """Wrap the functions of classic sessions, and return a function that undoes this."""
 
     class Serializer(CloudPickleSerializer):
         def dumps(self, obj: object) -> bytes:
             return wrap(cast(Any, super()).dumps(obj))
 
     # The module uses this name only for functions, and another one for rows.
-    cast(Any, importlib.import_module("pyspark.core.rdd")).CloudPickleSerializer = Serializer
+    module: Any = importlib.import_module("pyspark.core.rdd")
+    previous, module.CloudPickleSerializer = module.CloudPickleSerializer, Serializer
+    return lambda: setattr(module, "CloudPickleSerializer", previous)
 
 
 def wrapper(packages: Sequence[Package], *, preview: bool) -> Wrap:
@@ -57,9 +93,10 @@ def wrapper(packages: Sequence[Package], *, preview: bool) -> Wrap:
     def load(label: bytes, packed: bytes, command: bytes) -> object:
         check()
         from ratchet.spark.shipping.importer import IMPORTER
+        from ratchet.spark.shipping.unpickling import load_function
 
         IMPORTER.activate(label, packed, preview=preview)
-        return pickle.loads(command)
+        return load_function(command)
 
     return lambda command: cloudpickle.dumps(_Call(load, (label, packed, command)))
 
