@@ -77,6 +77,14 @@ def test_what_a_worker_has_imported_is_not_what_changed_code_imports(spark_conne
     assert changed[1] == [8, 16, 24, 32]
 
 
+def test_views_do_not_outlive_their_job(spark_connect):
+    code = uuid4().hex
+    for create in (lambda s: s.range(1).createTempView("v"), lambda s: s.sql("create temp view v as select 1"), str):
+        with connect_session(spark_connect.spark, "views", code) as session:
+            assert not session.catalog.tableExists("v")
+            create(session)
+
+
 MET = threading.Barrier(2, timeout=120)
 
 

@@ -38,6 +38,8 @@ SETTINGS = {
 
 Watch = Callable[[], AbstractContextManager[None]]
 
+_MAY_HAVE_VIEWS = "ratchet.mayHaveViews"
+
 RELEASE_SECONDS = 5
 """So long a server may take to answer that it forgets a session."""
 
@@ -75,6 +77,7 @@ def _lent_session(registry: Registry, url: str, pipeline: str, code_hash: str) -
             session = _open_session(url, pipeline, ids)
         try:
             _drop_views(session)
+            _track_commands(session)
             yield session
         except BaseException:
             _release(session)
@@ -249,9 +252,23 @@ def _open_session(
 
 def _drop_views(session: SparkSession) -> None:
     """What a transform has called by a name, the next one must not find: it is of other records."""
-    for table in session.catalog.listTables():
-        if table.isTemporary:
-            session.catalog.dropTempView(table.name)
+    if session.conf.get(_MAY_HAVE_VIEWS, None):
+        for table in session.catalog.listTables():
+            if table.isTemporary:
+                session.catalog.dropTempView(table.name)
+        session.conf.unset(_MAY_HAVE_VIEWS)
+
+
+def _track_commands(session: SparkSession) -> None:
+    """Mark the session when it runs a command. Only commands create views, and listing views costs a query."""
+    execute = session.client.execute_command
+
+    def execute_and_mark(*args: object, **kwargs: object) -> object:
+        result = execute(*args, **kwargs)
+        session.conf.set(_MAY_HAVE_VIEWS, "true")
+        return result
+
+    session.client.execute_command = execute_and_mark
 
 
 def _release(session: SparkSession) -> None:
