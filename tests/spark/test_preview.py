@@ -12,11 +12,12 @@ from typer.testing import CliRunner
 
 from ratchet import Accumulate, Append, Sql, cli
 from ratchet.commands import context as command
-from ratchet.errors import RecordsLost, SettingsError, TopicChanged, TransformError
+from ratchet.errors import RatchetError, RecordsLost, SettingsError, TopicChanged, TransformError
 from ratchet.operate.migrate import migrate
 from ratchet.operate.preview_ranges import next_records, records_at
 from ratchet.spark.preview import preview
 from ratchet.spec.pipeline import DEAD_LETTERS
+from ratchet.transforms.kinds import spark_reason
 from tests.answers import answer
 from tests.ledger.planning.test_next_plan import everything
 from tests.source.topics import delete_topic
@@ -155,6 +156,65 @@ def test_a_private_pipeline_shows_places_and_no_values(rig):
         found = look(rig, spec, spark)
         assert found.sinks[SINK][0] == {"a": "[private]", "b": None, "_partition": 0, "_offset": 0, "_n": 0}
         assert "secret" not in repr(found) and "4711" not in repr(found)
+
+
+def explodes(records):
+    return {SINK: records.withColumn("a", F.explode(F.array("a", "a")))}
+
+
+def repeats(records: pa.Table):
+    return {SINK: pa.concat_tables([records, records])}
+
+
+def rejects_twice(records: pa.Table):
+    return {SINK: records[:0], DEAD_LETTERS: pa.concat_tables([records, records])}
+
+
+def rejects_and_keeps(records: pa.Table):
+    return {SINK: records, DEAD_LETTERS: records}
+
+
+def moves(records: pa.Table):
+    return {SINK: records.drop_columns("_offset").append_column("_offset", pc.add(records["_offset"], 7))}
+
+
+def groups(records):
+    return {SINK: records.groupBy("a").count()}
+
+
+def slow(*values):
+    return pytest.param(*values, marks=pytest.mark.slow)
+
+
+@pytest.mark.parametrize(
+    ("transform", "message"),
+    [
+        (explodes, r"rows: 2 rows of partition 0 have a duplicate \(_partition, _offset, _n\)"),
+        (rejects_and_keeps, "rows: partition 0, offset . is both a row and a dead letter"),
+        slow(repeats, "rows: 2 rows of partition 0 have a duplicate"),
+        slow(rejects_twice, "dead_letters: 2 rows of partition 0 have a duplicate"),
+        slow(moves, "offset 7 does not belong to this slice"),
+        slow(groups, "Keep _partition, _offset and _n in every select. Use an Accumulate"),
+        slow(Sql(rows="select a from records", dead_letters="select 'no' as error from records"), "both a row and"),
+        slow(Sql(rows="select nullif(a, 1) as a from records"), "not null"),
+    ],
+)
+def test_it_rejects_what_the_run_rejects(rig, transform, message):
+    topic = rig.topic()
+    rig.send(topic, *numbered([1, 2]))
+    spec = spec_of(topic, transform, "a int not null")
+    with pytest.raises(RatchetError, match=message):
+        look(rig, spec, rig.spark if spark_reason(spec) else None)
+    (work,) = rig.begin(spec)
+    with pytest.raises(RatchetError, match=message):
+        rig.check(spec, work, rig.run(spec, work))
+
+
+def test_it_accepts_duplicates_that_the_sink_merges(rig):
+    topic = rig.topic()
+    rig.send(topic, *numbered([1, 2]))
+    spec = spec_of(topic, repeats, "a int", [Accumulate(SINK, sum="a int")])
+    assert len(look(rig, spec).sinks[SINK]) == 4
 
 
 def broken(records: pa.Table) -> dict[str, pa.Table]:

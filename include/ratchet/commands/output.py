@@ -27,6 +27,11 @@ def print_parts(parts: Iterable[str | Text | Table]) -> None:
     _print(Console(highlight=False), parts)
 
 
+def is_expanded(table: Table) -> bool:
+    """Return whether a table would be printed one field per line."""
+    return not _fits(Console(), table)
+
+
 def plain_table(*columns: str, numbers: tuple[str, ...] = (), title: str | None = None) -> Table:
     """Create a borderless table, with the columns in `numbers` aligned right."""
     table = Table(box=None, pad_edge=False, title=title, title_justify="left", title_style="bold")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, replace
 from functools import partial
@@ -23,7 +23,7 @@ from ratchet.commands.context import (
     servers,
 )
 from ratchet.commands.local_code import check_not_shadowed
-from ratchet.commands.output import print_parts
+from ratchet.commands.output import is_expanded, print_parts
 from ratchet.commands.progress import progress
 from ratchet.errors import RatchetError
 from ratchet.ledger.work import counted
@@ -33,6 +33,9 @@ if TYPE_CHECKING:
     from ratchet.ledger.work import SliceWork
     from ratchet.spark.preview import Preview
     from ratchet.spec.pipeline import Pipeline
+
+LINES_PER_RECORD = 4
+"""Limits each sink's table, because a record can give many rows, and a wide row takes a line per field."""
 
 
 def preview(
@@ -80,7 +83,7 @@ def preview(
     if as_json:
         print_json({**asdict(result), "sinks": {name: [*map(_plain, rows)] for name, rows in result.sinks.items()}})
     else:
-        print_parts(_format_preview(result))
+        print_parts(_format_preview(result, LINES_PER_RECORD * max(records, 10)))
 
 
 def _with_current_limits(spec: Pipeline, work: SliceWork, *, by_offset: bool = False) -> SliceWork:
@@ -100,21 +103,36 @@ def _with_current_limits(spec: Pipeline, work: SliceWork, *, by_offset: bool = F
     return replace(work, limits=row_limits.current(None, spec, reports))
 
 
-def _format_preview(result: Preview) -> Iterator[Text | Table]:
+def _format_preview(result: Preview, max_lines: int) -> Iterator[Text | Table]:
     """Yield a summary and one table per sink."""
+    from ratchet.spark.preview import MAX_ROWS
+
     if not result.ranges:
         yield Text(f"{result.pipeline}: no records are waiting")
         return
     ranges = ", ".join(map(str, result.ranges))
     yield Text(f"{result.pipeline}: {counted(sum(map(len, result.ranges)), 'offset')}, {ranges}, by {result.engine}")
     for sink, rows in result.sinks.items():
-        table = Table(title=Text(f"{sink}: {counted(len(rows), 'row')}"), title_justify="left")
-        names = list(dict.fromkeys(column for row in rows for column in row))
-        for column in names:
-            table.add_column(Text(column), overflow="fold")
-        for row in rows:
-            table.add_row(*(_cell(row.get(column)) for column in names))
-        yield table if rows else Text(f"{sink}: no rows")
+        if not rows:
+            yield Text(f"{sink}: no rows")
+            continue
+        title = f"{sink}: {'at least ' if len(rows) == MAX_ROWS else ''}{counted(len(rows), 'row')}"
+        table = _table(title, rows[:max_lines])
+        if is_expanded(table):
+            table = _table(title, rows[: max(1, max_lines // len(table.columns))])
+        yield table
+        if omitted := len(rows) - table.row_count:
+            yield Text(f"… and {counted(omitted, 'more row')}, which --json shows")
+
+
+def _table(title: str, rows: Sequence[Mapping[str, Any]]) -> Table:
+    table = Table(title=Text(title), title_justify="left")
+    names = list(dict.fromkeys(column for row in rows for column in row))
+    for column in names:
+        table.add_column(Text(column), overflow="fold")
+    for row in rows:
+        table.add_row(*(_cell(row.get(column)) for column in names))
+    return table
 
 
 def _cell(value: object, limit: int = 500) -> Text:

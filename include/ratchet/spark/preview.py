@@ -16,13 +16,16 @@ from ratchet.sinks.types import POSITION
 from ratchet.spark import slice as slices
 from ratchet.spark import worker_lane
 from ratchet.spark.intake import Intake, parts_of, spark_source_reason
+from ratchet.spark.output_checks import check_outputs
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline
 from ratchet.transforms.kinds import spark_reason
-from ratchet.values.withheld import WITHHELD
+from ratchet.values.withheld import WITHHELD, kept_out
 
 MAX_ROWS = 1000
 """The limit per sink, since one record can produce any number of rows."""
+MAX_CHECKED_ROWS = 100_000
+"""The number of rows per sink that are fetched from Spark to be checked."""
 _POSITION_NAMES = tuple(column.name for column in POSITION)
 
 
@@ -48,7 +51,9 @@ def preview(spec: Pipeline, work: SliceWork, servers: Servers, spark: SparkSessi
     if spark is None:
         tables, engine = _run_locally(spec, work, servers), "this process"
     else:
-        tables, engine = slices.given(spark, spec, work, servers, MAX_ROWS), "Spark"
+        tables, engine = slices.given(spark, spec, work, servers, MAX_CHECKED_ROWS), "Spark"
+    with kept_out(spec.private):
+        check_outputs(spec, tables, work.ranges)
     sinks = {sink.name: _rows(tables.get(sink.name), private=spec.private) for sink in sinks_of(spec)}
     return Preview(spec.name, tuple(r.told for r in work.ranges), engine, sinks)
 

@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from typing import Any, TypeVar, cast
 
 from ratchet.errors import RatchetError, TransformError
+from ratchet.sinks.lookup import sink_of
+from ratchet.sinks.types import DELETED
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql
@@ -64,9 +66,15 @@ def raised(spec: Pipeline, error: Exception) -> RatchetError:
 
 def lost_column(spec: Pipeline, sink: str, hidden: str) -> TransformError:
     """The error of a result without a hidden column that it must keep."""
+    if sink == DEAD_LETTERS:
+        required = "_partition, _offset and _record"
+    elif spec.source.deletes and DELETED in sink_of(spec, sink).written:
+        required = "_partition, _offset, _n and _deleted"
+    else:
+        required = "_partition, _offset and _n"
     return TransformError(
-        f"{spec.name}: sink {sink!r}: {spec.transform} dropped the hidden column {hidden}. Keep it in every select, "
-        "and leave aggregation and deduplication to the sinks."
+        f"{spec.name}: sink {sink!r}: {spec.transform} dropped the hidden column {hidden}. Keep {required} in every "
+        "select. Use an Accumulate sink to aggregate rows, and a First sink to deduplicate them."
     )
 
 

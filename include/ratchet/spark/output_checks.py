@@ -1,0 +1,52 @@
+"""Applies the checks of the writer and the vote to rows in memory, for a preview."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+import pyarrow as pa
+
+from ratchet.errors import TransformError
+from ratchet.ledger.work import OffsetRange
+from ratchet.sinks.delta import DUPLICATE, overlap_message
+from ratchet.sinks.forms import canonicalize
+from ratchet.sinks.lookup import sink_of
+from ratchet.sinks.port import Sink
+from ratchet.sinks.types import POSITION
+from ratchet.sinks.writer import check_not_null, check_own
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+
+Position = tuple[int, ...]
+
+
+def check_outputs(spec: Pipeline, tables: Mapping[str, pa.Table], ranges: Sequence[OffsetRange]) -> None:
+    """Raise TransformError if a run would reject these rows, which are given by sink."""
+    stored: dict[str, list[Position]] = {}
+    for name, rows in tables.items():
+        if not rows.num_rows:
+            continue
+        sink = sink_of(spec, name)
+        check_own(sink, rows, ranges)
+        # A run checks only the rows that remain after those with the same key are merged.
+        merged = sink.combine(canonicalize(name, rows, sink.needed, private=spec.private))
+        check_not_null(sink, merged, f"{spec.name}: ")
+        stored[name] = _positions(sink, merged)
+    rejected = {position[:2] for position in stored.get(DEAD_LETTERS, ())}
+    for name, positions in stored.items():
+        if fault := _duplicate(positions) or (name != DEAD_LETTERS and _overlap(positions, rejected)):
+            raise TransformError(f"{spec.name}: {name}: {fault}.")
+
+
+def _positions(sink: Sink, rows: pa.Table) -> list[Position]:
+    columns = [rows.column(each.name).to_numpy().tolist() for each in POSITION if each in sink.written]
+    return list(zip(*columns, strict=True))
+
+
+def _duplicate(positions: Sequence[Position]) -> str | None:
+    extra = Counter(each[0] for each in positions) - Counter(each[0] for each in set(positions))
+    return f"{extra[min(extra)]:,} rows of partition {min(extra)} {DUPLICATE}" if extra else None
+
+
+def _overlap(positions: Sequence[Position], rejected: set[Position]) -> str | None:
+    return next((overlap_message(*each[:2]) for each in positions if each[:2] in rejected), None)
