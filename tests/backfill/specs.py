@@ -12,11 +12,11 @@ from ratchet import Accumulate, Append, Json, Pipeline, Topic
 COLUMNS = "id bigint, k string, v bigint"
 
 
-def spec(name, to=(), **options):
+def spec(name, to=(), transform=f"{__name__}:transform", **options):
     return Pipeline(
         name=name,
         source=Topic(name, value=Json(f"pipeline string, {COLUMNS}")),
-        transform=f"{__name__}:transform",
+        transform=transform,
         sinks=[
             Append(f"{name}_rows", columns=COLUMNS, to=to),
             Accumulate(f"{name}_sums", key="k string", sum="v bigint"),

@@ -107,6 +107,18 @@ def rig(ledger_url, kafka_properties, monkeypatch):
         yield Rig(ledger, client, kafka_properties, airflow, started)
 
 
+def test_a_retry_is_named_after_its_own_transaction(rig):
+    spec = rig.pipeline("second", 2)
+    migrate(rig.ledger.url, [spec])
+    rig.begin(spec, "working")
+    send(rig.properties, spec.source.name, 4)
+    rig.begin(spec, "away")
+    with rig.ledger.begin() as conn:
+        conn.execute(text("update ratchet.transactions set lease_until = now() where txid = 2"))
+    rig.maintain(spec)
+    assert [run_id.rpartition("_")[0] for _, run_id in rig.started] == ["maintenance_2"]
+
+
 def test_what_each_of_many_pipelines_needs_is_done_and_what_fails_for_one_holds_up_no_other(rig):
     waiting, idle, new = rig.pipeline("waiting", 3), rig.pipeline("idle", 2), rig.pipeline("new", 1)
     lost, busy, queued = rig.pipeline("lost", 2), rig.pipeline("busy", 2), rig.pipeline("queued", 2)

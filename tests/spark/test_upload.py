@@ -51,8 +51,10 @@ def arrow(rows: pa.Table) -> dict[str, pa.Table]:
     prices = pa.array([price(n) for n in rows["a"].to_pylist()], pa.int32())
     return {"rows": rows.drop_columns("a").append_column("a", prices)}
 
+priced = F.udf(price, "int")
+
 def frames(rows):
-    return {"rows": rows.withColumn("a", F.udf(price, "int")("a"))}
+    return {"rows": rows.withColumn("a", priced("a"))}
 """
 
 

@@ -36,7 +36,13 @@ def start_another(
     therefore get no run while slices wait for a slot, or without `kafka_offsets`. The last slice starts it instead.
     """
     from ratchet.ledger.transactions import read_line
-    from ratchet.protocol.follow_up_runs import AskedRevision, WaitingRecords, asked_revision, wants_another_run
+    from ratchet.protocol.follow_up_runs import (
+        AskedRevision,
+        WaitingRecords,
+        asked_revision,
+        txid_for,
+        wants_another_run,
+    )
 
     log, ti = get_logger(), context["ti"]
     try:
@@ -59,13 +65,14 @@ def start_another(
         if coming > 0:
             log.info(f"No follow-up run is needed, with {counted(coming, 'run')} about to begin: {wanted.message}")
             return
-        run_id = run_id_for(REPLAY if wanted is replay else ti.task_id, txid, run_of(context))
+        run_id = run_id_for(REPLAY if wanted is replay else ti.task_id, txid_for(wanted, txid), run_of(context))
         if begins_to_come(spec.name) > besides:
             # A queued run may be an earlier follow-up. With a common id, at most one more joins the queue.
             with ledger.begin() as conn:
                 line = read_line(conn, spec.name)
-            work = "records" if isinstance(wanted, WaitingRecords) else repr(wanted)
-            run_id = run_id_for(BEGIN, line.last_txid if line else 0, Run(spec.name, work))
+            last = line.last_txid if line else 0
+            work = "records" if isinstance(wanted, WaitingRecords) else f"{wanted!r} {last}"
+            run_id = run_id_for(BEGIN, txid_for(wanted, last), Run(spec.name, work))
         log.info(f"Starting run {run_id}: {wanted.message}")
         start_run(spec.name, run_id, wanted.message)
     except (RatchetError, AirflowRuntimeError) as error:

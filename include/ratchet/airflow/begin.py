@@ -12,8 +12,8 @@ from ratchet.airflow.another import start_another
 from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.periods import backfill_period, explicit_period, is_preview, requested_at
 from ratchet.airflow.run import activity, run_of, working_on
-from ratchet.airflow.run_launcher import BEGIN, REPLAY, SUMMARY, is_follow_up
-from ratchet.errors import Halted, RatchetError
+from ratchet.airflow.run_launcher import BEGIN, REPLAY, is_follow_up
+from ratchet.errors import Halted
 from ratchet.ledger.work import counted
 from ratchet.logs import about, get_logger
 
@@ -70,10 +70,8 @@ class BeginOperator(PipelineOperator):
                         drains=is_follow_up(context),
                         replay_first=is_follow_up(context) and run.run_id.startswith(REPLAY),
                     )
-                except RatchetError as error:
-                    if isinstance(error, Halted):
-                        halted.notify(ledger, spec, run.run_id)
-                    context["ti"].xcom_push(SUMMARY, f"{error} ({error.code})")
+                except Halted:
+                    halted.notify(ledger, spec, run.run_id)
                     raise
                 with about(begun.claim if isinstance(begun, Begun) else spec.name):
                     if isinstance(begun, Begun | Skipped):

@@ -352,7 +352,7 @@ class Pass:
             self._wanted[spec.name] = waiting
 
     def _start(self, spec: Pipeline, turn: int, wanted: Wanted) -> None:
-        from ratchet.protocol.follow_up_runs import AskedRevision, WaitingRecords
+        from ratchet.protocol.follow_up_runs import AskedRevision, WaitingRecords, txid_for
 
         why, is_replay = wanted.message, isinstance(wanted, AskedRevision)
         # Other runs prefer new records to the replay queue.
@@ -366,9 +366,9 @@ class Pass:
                 return
             # One that is queued may be for tomorrow. By an id of its own, since more would only pile up behind it.
             by = Run(spec.name, "instead of others" if isinstance(wanted, WaitingRecords) else repr(wanted))
-        prefix = REPLAY if is_replay else "maintenance"
+        prefix, txid = REPLAY if is_replay else "maintenance", txid_for(wanted, turn)
         # A run with the common id may have ended without doing the work.
-        for run_id in dict.fromkeys(run_id_for(prefix, turn, each) for each in (by, run_of(self._context))):
+        for run_id in dict.fromkeys(run_id_for(prefix, txid, each) for each in (by, run_of(self._context))):
             get_logger().info(f"Starting run {run_id}: {why}")
             if start_run(spec.name, run_id, why) or not has_ended(self._ti, spec.name, run_id):
                 break

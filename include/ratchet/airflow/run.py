@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from airflow.sdk.exceptions import AirflowException, AirflowFailException, AirflowRuntimeError
 
 from ratchet.airflow.progress import log_progress
+from ratchet.airflow.task_errors import noting_errors
 from ratchet.errors import WORTH_ANOTHER_TRY, RatchetError
 from ratchet.ledger.work import Run
 from ratchet.logs import about, get_logger, quiet_clients
@@ -65,7 +66,7 @@ def working_on(pipeline: str) -> Iterator[Pipeline]:
     it as they should, without values of records where the spec keeps them out.
     """
     quiet_clients()
-    with about(pipeline), final_errors(), log_progress("running"):
+    with about(pipeline), final_errors(), noting_errors(), log_progress("running"):
         spec = load_pipeline(pipeline)
         with withheld(spec):
             yield spec

@@ -12,6 +12,7 @@ from ratchet.airflow import connections, halted
 from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.run import run_of, working_on
+from ratchet.airflow.task_errors import noted_error
 from ratchet.ledger.states import State
 from ratchet.logs import about, get_logger
 
@@ -32,25 +33,20 @@ class SettleOperator(PipelineOperator):
         from ratchet.airflow.summary import summarize
         from ratchet.ledger.connection import Ledger
         from ratchet.ledger.transactions import read_transaction
-        from ratchet.operate.runs.outcome import describe_commit
+        from ratchet.operate.runs.outcome import describe_commit, describe_failure
         from ratchet.protocol import claims
         from ratchet.protocol.commit import give_up_half
         from ratchet.protocol.failures import last_error
 
         run = run_of(context)
         states = context["ti"].get_task_states(dag_id=run.dag_id, run_ids=[run.run_id]).get(run.run_id, {})
+        noted = noted_error(context, states)
         with working_on(self.pipeline) as spec:
             with Ledger(connections.ledger_url(spec.ledger)) as ledger:
                 request = request_of(context, ledger, spec)
                 if request and request.serial:
-                    ended = states.get("commit")
-                    conclude(
-                        context,
-                        ledger,
-                        spec,
-                        request,
-                        None if ended == "success" else f"the commit task's state is {ended}",
-                    )
+                    failure = None if states.get("commit") == "success" else _failure(states, noted)
+                    conclude(context, ledger, spec, request, failure)
                     return
                 claim = claims.claim_of(ledger, run)
                 with ledger.begin() as conn:
@@ -58,7 +54,7 @@ class SettleOperator(PipelineOperator):
                     # A commit that is green already was not cleared with the rest.
                     halved = give_up_half(conn, row, claim) if states.get("commit") == "success" else None
                     error = last_error(conn, row) if row.claim == claim.number else None
-                reason = str(halved) if halved else _reason(states, row, error)
+                reason = str(halved) if halved else _reason(states, row, error or noted)
                 if request:
                     conclude(context, ledger, spec, request, reason)
                     return
@@ -68,7 +64,10 @@ class SettleOperator(PipelineOperator):
                     said = said if reason is None or reason in said else f"{said}; {reason}"
                     get_logger().info(said)
                     halted.notify(ledger, spec, run.run_id)
-                    summarize(context, ledger, spec, describe_commit(ledger, spec, row))
+                    lines = describe_failure(ledger, row, reason) if reason else []
+                    lines += [noted] if noted and row.state == State.COMMITTED else []
+                    lines += describe_commit(ledger, spec, row)
+                    summarize(context, ledger, spec, lines)
                     if reason is None:
                         start_another(context, ledger, spec, partial(offsets_of, spec), claim.txid)
             if reason is not None:
@@ -83,9 +82,13 @@ def _reason(states: dict[str, Any], row: Transaction, error: str | None) -> str 
     """
     if row.state in (State.COMMITTED, State.VOIDED) and states.get("commit") == "success":
         return None
-    failed = sorted(re.sub(r"_(\d+)$", r"[\1]", task) for task, state in states.items() if state == "failed")
-    said = f"failed tasks: {', '.join(failed)}" if failed else f"the commit task's state is {states.get('commit')}"
     why = row.reason if row.state == State.ABORTED else error
     if row.state == State.COMMITTED:
         why = "the transaction is committed, so do not clear the run; the maintenance DAG retries pending deliveries"
+    return _failure(states, why)
+
+
+def _failure(states: dict[str, Any], why: str | None) -> str:
+    failed = sorted(re.sub(r"_(\d+)$", r"[\1]", task) for task, state in states.items() if state == "failed")
+    said = f"failed tasks: {', '.join(failed)}" if failed else f"the commit task's state is {states.get('commit')}"
     return f"{said}: {why}" if why else said

@@ -28,7 +28,14 @@ def summarize(context: Any, ledger: Ledger, spec: Pipeline, lines: Sequence[str]
     for warning in warnings:
         get_logger().warning(warning)
     if lines or warnings:
-        context["ti"].xcom_push(SUMMARY, fit_note(" ".join(lines), " ".join(warnings)))
+        is_long = len(" ".join([*lines, *warnings])) > _MAX_LENGTH
+        text = " ".join(map(_abridged, lines) if is_long else lines)
+        context["ti"].xcom_push(SUMMARY, fit_note(text, " ".join(warnings)))
+
+
+def _abridged(line: str) -> str:
+    """Cut the middle of a long error, so that its line number and the advice after it fit in the note."""
+    return line if len(line) <= 520 else f"{line[:300]} … {line[-200:]}"
 
 
 def fit_note(text: str, warnings: str) -> str:

@@ -72,6 +72,11 @@ class AskedRevision:
 Wanted = AbandonedWork | WaitingRecords | AskedRevision
 
 
+def txid_for(wanted: Wanted, default: int) -> int:
+    """Return the txid for a follow-up run's id. Waiting records have none yet, so their run gets `default`."""
+    return default if isinstance(wanted, WaitingRecords) else wanted.txid
+
+
 def wants_another_run(
     ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets | None, is_active: IsActive
 ) -> Wanted | None:

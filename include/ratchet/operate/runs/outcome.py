@@ -19,10 +19,11 @@ from ratchet.operate.replays.advice import lookup_warning
 from ratchet.operate.runs import unloaded
 from ratchet.operate.runs.changes import describe_release, describe_replays, describe_rows, describe_span
 from ratchet.operate.runs.progress import problems, up_to_date
+from ratchet.operate.runs.retries import describe_retry
 from ratchet.operate.snapshot import gaps
 from ratchet.protocol import claims
 from ratchet.protocol.eligibility import Eligibility
-from ratchet.protocol.failures import last_error
+from ratchet.protocol.failures import coded, last_code, last_error
 from ratchet.protocol.time_ranges import has_range
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
@@ -60,7 +61,7 @@ def finish(ledger: Ledger, spec: Pipeline, run: Run, request: Request, failure: 
             awaits_turn = line and row.state == State.PREPARED and row.txid > line.turn
             is_ahead = is_ahead or not awaits_turn
     with ledger.snapshot() as conn:
-        cause = request.failure or (failure and f"{clause(failure[0].upper() + failure[1:])}.")
+        cause = request.failure or (failure and _sentence(failure))
         reasons = list(problems(conn, spec, replace(request, failure=cause)))
         success = "complete for the records already loaded" if unloaded.is_skipped(request) else "complete"
         title = f"{_title(spec, request)}: {'failed' if reasons else success}."
@@ -94,6 +95,24 @@ def describe_commit(ledger: Ledger, spec: Pipeline, row: Transaction) -> list[st
         count = letters.count(conn, spec.name, row.txid, "")
     records = counted(row.records or 0, "record")
     return [f"New dead letters: {count:,} from the {records} of transaction {row.txid}."] if count else []
+
+
+def describe_failure(ledger: Ledger, row: Transaction, reason: str) -> list[str]:
+    """Give the cause and the next step for a failed run without a request, after its claim has ended."""
+    with ledger.snapshot() as conn:
+        current = read_transaction(conn, row.pipeline, row.txid, row.revision)
+        retry = describe_retry(conn, current)
+        cause = coded(clause(reason), last_code(conn, current))
+    if retry is None:
+        return [_sentence(cause)]
+    # A halt's message includes its cause, and may begin with the pipeline's name.
+    if current.halted_at and clause(current.reason) in retry:
+        return [f"{clause(retry)}."]
+    return [_sentence(cause), f"Next: {clause(retry)}."]
+
+
+def _sentence(text: str) -> str:
+    return f"{clause(text[0].upper() + text[1:])}."
 
 
 def own_commits(conn: Connection, request: Request) -> list[tuple[int, int]]:

@@ -17,6 +17,7 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import newest_revision, read_line, read_transaction
 from ratchet.ledger.work import clause
+from ratchet.operate.runs.retries import describe_retry
 from ratchet.operate.snapshot.versions import summaries
 from ratchet.protocol import replays
 from ratchet.protocol.applied import newest_whole
@@ -105,11 +106,11 @@ def problems(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str
         yield f"The old rows also remain for {spans(others)}."
     if progress.pending:
         yield (
-            f"The replay of {spans(progress.pending)} is unfinished, and later runs continue it. To wait for the "
-            f"result, {_rerun(request)}."
+            f"The replay of {spans(progress.pending)} is unfinished, and later runs continue it automatically. To "
+            f"wait for the result, {_rerun(request)}."
         )
     if not request.is_loaded(line.head):
-        yield f"Some records are not loaded: {clause(_why_stopped(conn, line) or _rerun(request))}."
+        yield f"Some records are not loaded: {clause(_why_stopped(conn, line) or _next_step(conn, line, request))}."
     if request.period:
         overlap = overlapping(conn, spec, line, request.period, after=request.head)
         if overlap.pruned and line.pruned > request.head and not request.failure:
@@ -121,6 +122,15 @@ def problems(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str
         if stale := stale | (set(later) - up_to_date(conn, spec, later, None)):
             yield f"Other code or an earlier run loaded {spans(stale)}. Finish any deployment, and {_rerun(request)}."
     yield from _undelivered(conn, spec, request)
+
+
+def _next_step(conn: Connection, line: Line, request: Request) -> str:
+    retry = describe_retry(conn, read_transaction(conn, line.pipeline, line.turn)) if line.in_flight else None
+    if retry is None:
+        return _rerun(request)
+    if request.kind == "load":
+        return f"{retry}, and later runs load the rest"
+    return f"{retry}. To complete and check the result, {_rerun(request)}"
 
 
 def _rerun(request: Request) -> str:

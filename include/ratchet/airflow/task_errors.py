@@ -1,0 +1,42 @@
+"""Passes a task's error to the run's note, for the failures that the ledger does not record."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from airflow.sdk import get_current_context
+from airflow.sdk.exceptions import AirflowFailException, AirflowSkipException
+
+from ratchet.airflow.run_launcher import SUMMARY
+from ratchet.errors import RatchetError
+
+
+@contextmanager
+def noting_errors() -> Generator[None]:
+    """Make the block's error the run's summary. Airflow removes it when it retries the task."""
+    try:
+        yield
+    except (AirflowFailException, AirflowSkipException):
+        raise
+    except Exception as error:
+        # The task must fail with its own error, even if Airflow does not answer.
+        with suppress(Exception):
+            context: Any = get_current_context()
+            # Only ratchet's own messages are free of secrets and private values.
+            unexpected = f"the {context['ti'].task_id} task raised {type(error).__name__}; see its log"
+            cause = f"{error} ({error.code})" if isinstance(error, RatchetError) else unexpected
+            context["ti"].xcom_push(SUMMARY, cause.replace("\0", ""))
+        raise
+
+
+def noted_error(context: Any, states: Mapping[str, Any]) -> str | None:
+    """Return the error of the first failed task that left one. In `states`, a mapped task is named like `process_0`."""
+    for name in sorted(name for name, state in states.items() if state == "failed"):
+        task, _, index = name.rpartition("_")
+        where = {"task_ids": task, "map_indexes": int(index)} if index.isdigit() else {"task_ids": name}
+        with suppress(Exception):
+            if isinstance(error := context["ti"].xcom_pull(key=SUMMARY, **where), str):
+                return error
+    return None

@@ -1,0 +1,3 @@
+from ..specs import spec
+
+PIPELINE = spec("secret", transform="tests.backfill.udfs:secret", private=True, max_failures=1)

@@ -1,0 +1,3 @@
+from ..specs import spec
+
+PIPELINE = spec("unreachable", lookups=["missing_rates"], max_failures=1)
