@@ -48,6 +48,7 @@ nav:
   - Guides:
       - guides/pipelines.md
       - guides/transforms.md
+      - guides/structured-streaming.md
       - guides/totals.md
       - guides/backfill.md
       - guides/event-time.md

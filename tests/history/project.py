@@ -45,6 +45,9 @@ class Project(Runs):
         """Create the topic from pairs of a value and its Kafka timestamp."""
         with self._admin() as admin:
             admin.create_topics([NewTopic(self.name, PARTITIONS, 1, topic_configs={"retention.ms": "-1"})])
+        self.send(records)
+
+    def send(self, records):
         with closing(KafkaProducer(bootstrap_servers=self._brokers, linger_ms=200, batch_size=500_000)) as producer:
             for number, (value, at) in enumerate(records):
                 producer.send(self.name, value, partition=number % PARTITIONS, timestamp_ms=int(at.timestamp() * 1000))

@@ -4,6 +4,7 @@ import re
 from datetime import datetime, timedelta
 from zoneinfo import ZoneInfo
 
+import pandas as pd
 import pytest
 
 from ratchet.ledger.connection import Ledger
@@ -17,6 +18,7 @@ from .example import GUIDES, blocks_of, opening
 PAGES = sorted(str(path.relative_to(GUIDES)) for path in GUIDES.rglob("*.md"))
 DELIVERING = ("destinations", "direct-writes")
 """These pages show the rows in a destination, so tests/ledger/destinations/test_guides.py runs them."""
+PORT = "structured-streaming.md"
 
 
 def marked(page):
@@ -31,9 +33,18 @@ def test_structure(page):
     assert re.findall(r"^## (.*)", (GUIDES / page).read_text(), re.MULTILINE)[-1] == "Limits"
 
 
-@pytest.mark.parametrize("page", [marked(page) for page in PAGES if not page.startswith(DELIVERING)])
+@pytest.mark.parametrize("page", [marked(page) for page in PAGES if not page.startswith((*DELIVERING, PORT))])
 def test_opening(page, postgres):
     with opening(page, postgres.ledger_url) as box:
+        assert box.verify() == []
+
+
+@pytest.mark.all
+def test_streaming_port_opening(postgres, tmp_path):
+    weather = {"airport": "EWR", "hour": pd.Timestamp("2013-01-01T10:00Z"), "wind_speed": 20.0}
+    pd.DataFrame([weather]).to_parquet(tmp_path / "weather", coerce_timestamps="us")
+    paths = {"/data": str(tmp_path), "dags/ratchet_jobs": "jobs", "ratchet_jobs": "jobs"}
+    with opening(PORT, postgres.ledger_url, paths) as box:
         assert box.verify() == []
 
 
