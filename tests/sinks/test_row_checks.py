@@ -173,6 +173,20 @@ def test_a_value_that_is_not_of_its_type_fails_only_its_row(kind, good, bad):
     assert list(errors) == [1] and rows["v"].is_valid().to_pylist() == [True, False, True]
 
 
+@pytest.mark.parametrize("letters", [2, 6, 8, 10, 16, 256])
+def test_lower_bound_changes_no_compressed_size(monkeypatch, letters):
+    rng = random.Random(letters)
+    values = [bytes(rng.choices(range(letters), k=size // times)) * times for size in (600, 3200) for times in (1, 2)]
+    sizes = [compressed_size(value, "pglz", limit) for value in values for limit in (24, 2704)]
+    monkeypatch.setattr("ratchet.checks.compression._least_size", lambda data: 0)
+    assert sizes == [compressed_size(value, "pglz", limit) for value in values for limit in (24, 2704)]
+
+
+def test_random_key_is_rejected_without_compressing_it(monkeypatch):
+    monkeypatch.delattr("ratchet.checks.compression._match_length")
+    assert compressed_size(random.Random(0).randbytes(1600).hex().encode(), "pglz", 2704) is None
+
+
 def test_compressed_sizes_equal_those_of_postgresql(ledger_url):
     rng = random.Random(11)
     with psycopg.connect(ledger_url) as conn:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+import numpy as np
 import pyarrow as pa
 
 _HEADER = 8
@@ -21,6 +22,8 @@ def _pglz_size(data: bytes, limit: int) -> int | None:
     if len(data) < 32:
         return None
     limit = min(limit + 1, len(data) * 75 // 100)
+    if _least_size(data[: 4 * limit]) >= limit:
+        return None
     buckets = min(8192, max(512, 4 << len(data).bit_length()))
     signed = memoryview(data).cast("b")
 
@@ -41,6 +44,17 @@ def _pglz_size(data: bytes, limit: int) -> int | None:
             history[bucket(at)].append(at)
         position += length
     return size if size < limit else None
+
+
+def _least_size(data: bytes) -> int:
+    """Return a lower bound for pglz's output, also of any longer value that starts with `data`.
+
+    A literal takes 9 bits. pglz finds matches by four bytes, so a match saves at most 19 bits for each position in it
+    whose four bytes have occurred before. Only the last match can be shorter.
+    """
+    words = np.sort(np.ndarray(len(data) - 3, np.uint32, data, strides=(1,)))
+    repeats = int((words[1:] == words[:-1]).sum())
+    return (9 * len(data) - 19 * (repeats + 1)) // 8
 
 
 def _match_length(data: bytes, position: int, candidates: list[int]) -> int:

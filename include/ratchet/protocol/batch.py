@@ -17,6 +17,7 @@ from psycopg.rows import dict_row
 from sqlalchemy import Connection, func, select
 
 from ratchet.ledger.connection import driver_of
+from ratchet.protocol import user_plans
 from ratchet.sinks.changes import Changes
 from ratchet.values.user_code import UserCode
 
@@ -28,6 +29,7 @@ _ALLOWED = frozenset(
     "lock notify refresh analyze explain show".split()
 )
 """How a statement may start. PostgreSQL itself forbids transaction control inside CALL and DO."""
+_MAY_SELECT_TXID = re.compile(r"(?>.*?\b(from|using)\b).*txid", re.IGNORECASE | re.DOTALL)
 _TOKEN = re.compile(r"\s+|--[^\r\n]*|/\*|[\w$]+|.", re.DOTALL)
 _COMMENT_DELIMITER = re.compile(r"/\*|\*/")
 
@@ -66,6 +68,7 @@ class Batch:
         self._conn, self._code, self._changes = conn, code, changes
         self._cursors: list[ServerCursor[Row]] = []
         self._cursor_numbers = count()
+        self._plans: dict[str, user_plans.Choice] = {}
         self._has_timeout = False
 
     def execute(
@@ -116,11 +119,20 @@ class Batch:
             )
         if not _is_collection_or_none(parameters):
             raise TypeError(f"execute() takes its parameters as a list or a dict, not {type(parameters).__name__}")
-        with driver.cursor(row_factory=dict_row) as cursor:
+        with self._plan(text, parameters).applied(self._conn), driver.cursor(row_factory=dict_row) as cursor:
             # Pipeline mode uses the extended protocol, in which PostgreSQL rejects a second statement.
             with driver.pipeline():
                 cursor.execute(text.encode(driver.info.encoding), parameters)
             return cursor.fetchall() if cursor.description is not None else []
+
+    def _plan(self, text: str, parameters: object) -> user_plans.Choice:
+        """Inspect a statement once if it may select rows by txid. The batch's own tables have statistics."""
+        rows = max((changes.transaction_rows for changes in self._changes.values()), default=0)
+        if rows <= 1 or not _MAY_SELECT_TXID.match(text):
+            return user_plans.Choice()
+        if text not in self._plans:
+            self._plans[text] = user_plans.choose(self._conn, "a committer", rows, (text, parameters))
+        return self._plans[text]
 
     def _rows(self, sink: str, part: str) -> Rows:
         if sink not in self._changes:

@@ -17,11 +17,13 @@ from sqlalchemy.exc import DBAPIError, OperationalError
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.sinks import delta
+from ratchet.sinks.planning import Query, with_estimate
 from ratchet.sinks.port import Rows, Sink
 from ratchet.spec.parts import DeclaredGate, DeclaredSink
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.values.withheld import postgres_said
 
+_MAY_JOIN = re.compile(r"\bfrom\b.*(,|\b(from|join)\b)", re.IGNORECASE | re.DOTALL)
 Answer = dict[str, object]
 """`{"yes": bool, "why": a line, and the numbers}`."""
 
@@ -194,12 +196,20 @@ class Condition(Gate, frozen=True):
         return None
 
     def ask(self, conn: Connection, of: Prepared) -> Answer:
-        tables: list[CTE] = [delta.select_rows(rows, sink).cte(name) for name, (sink, rows) in of.tables.items()]
+        # Reading a spec must not load the database driver.
+        from ratchet.protocol import user_plans
+
         try:
             # The expression is the spec's, which is code.
             with conn.begin_nested():
-                asked = select(literal_column(f"({self.sql})", Boolean)).add_cte(*tables)
-                answer = cast("bool | None", conn.execute(asked).scalar_one())
+                queries, plan = [self._query(of)], user_plans.Choice()
+                rows = max(rows.count for _, rows in of.tables.values())
+                if rows > 1 and _MAY_JOIN.search(self.sql):
+                    queries.append(self._query(of, with_counts=True))
+                    statements = ((str(each), each.params) for each in (query.compile(conn) for query in queries))
+                    plan = user_plans.choose(conn, f"gate {self.name!r}", rows, *statements)
+                with plan.applied(conn):
+                    answer = cast("bool | None", conn.execute(queries[plan.index]).scalar_one())
         except OperationalError:
             raise
         except DBAPIError as error:
@@ -207,3 +217,14 @@ class Condition(Gate, frozen=True):
             why = postgres_said(error.orig, private=of.private).splitlines()[0]
             return {"yes": False, "why": f"it cannot be evaluated: {why}"}
         return {"yes": answer is True, "why": f"{self.sql} is {'null' if answer is None else str(answer).lower()}"}
+
+    def _query(self, of: Prepared, *, with_counts: bool = False) -> Query:
+        """Build the query. `with_counts` tells the planner how many rows each sink has."""
+        tables: list[CTE] = []
+        for name, (sink, rows) in of.tables.items():
+            query = delta.select_rows(rows, sink)
+            if with_counts:
+                tables.append(with_estimate(query, rows.count).cte(name).prefix_with("NOT MATERIALIZED"))
+            else:
+                tables.append(query.cte(name))
+        return select(literal_column(f"({self.sql})", Boolean)).add_cte(*tables)

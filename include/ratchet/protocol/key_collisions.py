@@ -19,6 +19,7 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.protocol import mirrors
+from ratchet.sinks.key_search import in_deltas
 from ratchet.sinks.keys import same_keys, txid_of_key
 from ratchet.sinks.port import Sink
 from ratchet.sinks.upsert import Upsert
@@ -80,20 +81,16 @@ def _between_tasks(conn: Connection, line: Line, row: Transaction, sink: Upsert)
 def _overwrites(conn: Connection, sink: Upsert, txid: int, head: int) -> Iterator[_Pair]:
     """Yield each live row with the next row of its key, if one of the two is in this transaction."""
     deltas, names = sink.delta, sink.key_names
-    key, position, deleted = (
-        list(deltas.c[*names]),
-        list(deltas.c["_txid", "_partition", "_offset"]),
-        deltas.c["_deleted"],
-    )
-    own = select(*key).where(deltas.c["_txid"] == txid).distinct().subquery("own")
-    previous = [
-        func.lag(each).over(partition_by=key, order_by=position).label(f"old{each.name}")
-        for each in (*position, deleted)
-    ]
-    has_deletion = func.bool_or(deleted).over(partition_by=key).label("has_deletion")
+    own = select(*deltas.c[*names]).where(deltas.c["_txid"] == txid).distinct().subquery("own")
     for same_key in same_keys(deltas, own, names):
-        rows = select(*previous, *position, has_deletion).join_from(deltas, own, same_key)
-        c = rows.where(txid_of_key(deltas) <= head).subquery("versions").c
+        rows = in_deltas(deltas, own, same_key, txid_of_key(deltas) <= head).subquery().c
+        key, position, deleted = list(rows[*names]), list(rows["_txid", "_partition", "_offset"]), rows["_deleted"]
+        previous = [
+            func.lag(each).over(partition_by=key, order_by=position).label(f"old{each.name}")
+            for each in (*position, deleted)
+        ]
+        has_deletion = func.bool_or(deleted).over(partition_by=key).label("has_deletion")
+        c = select(*previous, *position, has_deletion).subquery("versions").c
         query = select(c.old_txid, c.old_partition, c.old_offset, *c["_txid", "_partition", "_offset"]).where(
             c.old_deleted.is_(False),
             (c.old_txid == txid) | (c["_txid"] == txid),

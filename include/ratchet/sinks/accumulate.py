@@ -12,7 +12,8 @@ from sqlalchemy import Connection, FromClause, Table, cast, func, select
 from ratchet.ledger.faults import Faults
 from ratchet.sinks import subtotals
 from ratchet.sinks.bulk_merge import Update
-from ratchet.sinks.keyed import Keyed, make_room
+from ratchet.sinks.keyed import Keyed
+from ratchet.sinks.planning import make_room
 from ratchet.sinks.port import Check, Delta, Touched
 from ratchet.sinks.types import ALL, POSITION, TXID
 from ratchet.spec.columns import IDENTIFIER, Column, parse_columns

@@ -14,6 +14,7 @@ from sqlalchemy import ColumnElement, Connection, FromClause, MetaData, Table, d
 from ratchet.sinks import delta, hidden
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.direct import Direct
+from ratchet.sinks.planning import by_index
 from ratchet.sinks.port import Applied, Delta, Sink, Taken, Touched
 from ratchet.sinks.storage import with_storage_parameters
 from ratchet.sinks.types import POSITION
@@ -153,7 +154,7 @@ class Append(Kept, frozen=True):
     def expire(self, conn: Connection, after: int, until: int) -> int:
         of = self.rows_table
         visible = delete(of).where(hidden.is_visible(self.home, of.c._writer))
-        with delta.by_index(conn):
+        with by_index(conn):
             return conn.execute(visible.where(of.c._txid > after, of.c._txid <= until)).rowcount
 
     @property

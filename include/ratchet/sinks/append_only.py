@@ -17,6 +17,7 @@ from ratchet.ledger.work import OffsetRange
 from ratchet.sinks import catalog, delta, erasures, narrowing, released, retention
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.checksum import MODULUS, row_hash
+from ratchet.sinks.planning import by_index, pairs
 from ratchet.sinks.port import Applied, Check, Delta, Rows, Sink, Stretch, Taken, Touched, Voted
 from ratchet.sinks.types import as_hashed, sql_type
 from ratchet.spec.columns import Column
@@ -71,7 +72,7 @@ class Kept(Sink, frozen=True):
         """Delete the older rows that a revision replaces."""
         if of.release is not None:
             return
-        with delta.by_index(conn):
+        with by_index(conn):
             _delete_rows(conn, of.txid, sink=self, pipeline=of.pipeline)
 
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
@@ -185,13 +186,13 @@ class Kept(Sink, frozen=True):
         table = self.rows_table
         names = dict.fromkeys([*(name for name, _ in known), *(c.name for c in self.added)])
         rows = sa.table(table.name, *map(sa.column, names), schema=table.schema)
-        joined, release_schema = schemas.join_releases(rows)
+        in_range = rows.c._txid.between(txids.first, txids.last), *self.mine(rows, txids.pipeline), *which
+        stored = (column if column.name in existing else sa.null().label(column.name) for column in rows.c)
+        rows, release_schema = schemas.join_releases(select(*stored).where(*in_range).subquery())
         has_column = {Column(*each): schemas.has_column(each, rows, release_schema) for each in known}
         cells = (_cell(conn, rows, column, existing, written) for column, written in has_column.items())
         misfits = (_misfit(conn, rows, column, existing, written) for column, written in has_column.items())
         query: Select[*tuple[Any, ...]] = select(rows.c._txid, release_schema, sa.or_(sa.false(), *misfits), *cells)
-        query = query.select_from(joined)
-        query = query.where(rows.c._txid.between(txids.first, txids.last), *self.mine(rows, txids.pipeline), *which)
         for txid, of_release, is_misfit, *cells in conn.execute(query, execution_options={"yield_per": _FETCH_ROWS}):
             schema = of_release or schemas.indexes[txid - txids.first]
             hashed = row_hash(schemas.known[schema], [cells[index] for index in schema_indexes[schema]])
@@ -293,7 +294,8 @@ class _Schemas:
         records = sa.func.unnest(*arrays).table_valued(*names).render_derived("_released")
         *position, schema = records.c
         is_released = sa.tuple_(*rows.c["_txid", "_partition", "_offset"]) == sa.tuple_(*position)
-        return rows.outerjoin(records, is_released), schema
+        joined = pairs(rows, records, is_released, outer=True).add_columns(schema).subquery()
+        return joined, joined.c[schema.name]
 
     def has_column(self, column: tuple[str, Type], rows: FromClause, release_schema: ColumnElement[Any]) -> Condition:
         """Return the condition for the rows that were written with a column of this name and type."""

@@ -6,8 +6,8 @@ existing one. That protects against concurrent writers, which the pipeline lock 
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -32,6 +32,7 @@ from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.sql.compiler import SQLCompiler
 
 from ratchet.sinks.keys import has_null
+from ratchet.sinks.planning import disabled_plans
 
 MIN_ROWS = 20_000
 """A smaller delta is not worth the additional statements and the second connection."""
@@ -116,15 +117,6 @@ def is_worth_scanning(conn: Connection, table: Table, keys: int) -> bool:
 
 def _has_more_rows(conn: Connection, table: Table, count: int) -> bool:
     return conn.execute(select(true()).select_from(table).offset(count).limit(1)).first() is not None
-
-
-@contextmanager
-def disabled_plans(conn: Connection, *plans: str) -> Generator[None]:
-    """Turn off planner methods, such as `seqscan`, within the block."""
-    conn.exec_driver_sql("; ".join(f"set local enable_{plan} = off" for plan in plans))
-    yield
-    # After an error, the rollback resets the settings.
-    conn.exec_driver_sql("; ".join(f"set local enable_{plan} to default" for plan in plans))
 
 
 class _Merge(Executable, ClauseElement):

@@ -7,7 +7,8 @@ from sqlalchemy.types import LargeBinary
 
 from ratchet.ledger.work import Relation
 from ratchet.sinks import exchanged
-from ratchet.sinks.keys import same_keys, temporary
+from ratchet.sinks.key_search import KeySearch
+from ratchet.sinks.keys import temporary
 
 COUNT = "changed_keys"
 """The number of logged keys in a commit's result. Commits of earlier releases lack it."""
@@ -23,11 +24,10 @@ class RowSnapshot:
     def __init__(self, conn: Connection, state: Table, keys: FromClause):
         self._conn, self._names = conn, keys.c.keys()
         conn.execute(text("set local extra_float_digits = 1"))
-        digest = func.sha256(func.convert_to(cast(func.row(*state.c), Text), "UTF8"), type_=LargeBinary)
-        rows = select(*(state.c[name] for name in self._names), digest.label("_digest"))
-        parts = (rows.join_from(state, keys, same) for same in same_keys(state, keys, self._names))
-        self._current = select(union_all(*parts).subquery("digests"))
-        self._before = temporary(conn, "_ratchet_rows_before", rows.selected_columns)
+        rows = KeySearch.indexed(conn, state, self._names, keys).rows(keys)
+        digest = func.sha256(func.convert_to(cast(func.row(*rows.c), Text), "UTF8"), type_=LargeBinary)
+        self._current = select(*rows.c[*self._names], digest.label("_digest"))
+        self._before = temporary(conn, "_ratchet_rows_before", self._current.selected_columns)
         conn.execute(insert(self._before).from_select(self._before.c.keys(), self._current))
 
     def log_changes(self, pipeline: str, table: Relation, revision: tuple[int, int]) -> int:

@@ -20,13 +20,14 @@ from sqlalchemy import (
     bindparam,
     insert,
     select,
-    union_all,
 )
 
 from ratchet.ledger.connection import driver_of
 from ratchet.sinks import delta
+from ratchet.sinks.key_search import KeySearch
 from ratchet.sinks.keyed import Keyed
-from ratchet.sinks.keys import count_rows, same_keys, temporary
+from ratchet.sinks.keys import count_rows, temporary
+from ratchet.sinks.planning import by_index
 from ratchet.sinks.port import Delta, Sink, Taken, Touched
 
 Query = Select[*tuple[Any, ...]]
@@ -42,15 +43,17 @@ class Changes:
     def __init__(self, conn: Connection, sink: Sink, of: Delta, number: int):
         """Call this before the sink's `fold` or `replace`. `number` is unique among the commit's sinks."""
         self.sink, self._conn, self._delta = sink, conn, of
+        self.transaction_rows = of.rows.count + (of.release.before.rows if of.release and of.release.before else 0)
         self._prefix = f"ratchet_{of.txid}_{number}"
         self.cursor: str | None = None
         """The name of an open cursor, which the caller must close unless it rolls back."""
         self._revised_keys: FromClause | None = None
         if isinstance(sink, Keyed):
             if not of.replaces:
-                self._open_cursor(_touched_state_sql(sink, conn.dialect), txid=of.txid)
+                search = KeySearch.indexed(conn, sink.target, sink.key_names, _touched_keys(sink, of.txid))
+                self._open_cursor(_touched_state_sql(sink, search, conn.dialect), txid=of.txid)
         elif of.replaces and of.release is None:
-            with delta.by_index(conn):
+            with by_index(conn):
                 self._remember(self._own_rows)
 
     def before_refold(self, left: Touched | Taken | None) -> None:
@@ -58,12 +61,12 @@ class Changes:
         if isinstance(left, Touched) and isinstance(self.sink, Keyed):
             # The refold drops its own table of keys, which an open cursor would prevent.
             self._revised_keys = self._table("keys", select(left.keys).distinct())
-            self._remember(_state(self.sink, self._revised_keys))
+            self._remember(_state(self._conn, self.sink, self._revised_keys))
 
     @cached_property
     def rows(self) -> Table:
         """The transaction's whole contribution, with one row per key if the sink has keys."""
-        with delta.by_index(self._conn):
+        with by_index(self._conn):
             return self._table("rows", self._own_rows)
 
     @cached_property
@@ -71,7 +74,7 @@ class Changes:
         """The new rows, or the new state of the touched keys."""
         if isinstance(self.sink, Keyed):
             keys = _touched_keys(self.sink, self._delta.txid) if self._revised_keys is None else self._revised_keys
-            return self._table("added", _state(self.sink, keys))
+            return self._table("added", _state(self._conn, self.sink, keys))
         return (
             self._table("added", delta.select_rows(self._delta.rows, self.sink)) if self._delta.release else self.rows
         )
@@ -111,12 +114,11 @@ def _touched_keys(sink: Keyed, txid: int | ColumnElement[int]) -> FromClause:
     return keys.distinct().subquery("touched")
 
 
-def _state(sink: Keyed, keys: FromClause) -> Query:
-    parts = (select(sink.target).join(keys, same) for same in same_keys(sink.target, keys, sink.key_names))
-    return select(union_all(*parts).subquery("state"))
+def _state(conn: Connection, sink: Keyed, keys: FromClause) -> Query:
+    return select(KeySearch.indexed(conn, sink.target, sink.key_names, keys).rows(keys))
 
 
 @lru_cache(maxsize=128)
-def _touched_state_sql(sink: Keyed, dialect: Dialect) -> str:
+def _touched_state_sql(sink: Keyed, search: KeySearch, dialect: Dialect) -> str:
     """Compile the query once, because that takes longer than PostgreSQL needs to open the cursor."""
-    return str(_state(sink, _touched_keys(sink, bindparam("txid"))).compile(dialect=dialect))
+    return str(select(search.rows(_touched_keys(sink, bindparam("txid")))).compile(dialect=dialect))

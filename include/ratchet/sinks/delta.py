@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from hashlib import sha256
 from typing import Any
 
 import sqlalchemy as sa
-from sqlalchemy import ColumnElement, Connection, Select, Table, cast, delete, func, select, text
+from sqlalchemy import ColumnElement, Connection, Select, Table, cast, delete, func, select
 from sqlalchemy.dialects.postgresql import ARRAY
 
 from ratchet.errors import StageMismatch
 from ratchet.ledger.schema import dead_letter_deltas
 from ratchet.ledger.work import OffsetRange, Relation
+from ratchet.sinks.planning import by_index, pairs
 from ratchet.sinks.port import Delta, Rows, Sink
 from ratchet.sinks.types import TXID, WRITER, sql_column, sql_type
 from ratchet.spec.declaration import LONGEST_NAME
@@ -69,30 +69,6 @@ def having(sink: Sink, key: Mapping[str, str]) -> list[ColumnElement[bool]]:
     """Return equality conditions on written columns or the txid. PostgreSQL parses the values from text."""
     types = {c.name: sql_type(c.type) for c in (*sink.written, TXID)}
     return [sa.column(name) == sa.cast(sa.literal(value), types[name]) for name, value in key.items()]
-
-
-@contextmanager
-def by_index(conn: Connection) -> Iterator[None]:
-    """Make PostgreSQL use the txid index.
-
-    Replays destroy the correlation between txids and physical order. The planner then overestimates the matching BRIN
-    ranges and prefers a sequential scan.
-    """
-    conn.exec_driver_sql("set local enable_seqscan = off")
-    yield
-    # After an error, the rollback resets the setting.
-    conn.exec_driver_sql("set local enable_seqscan to default")
-
-
-@contextmanager
-def in_index_order(conn: Connection) -> Iterator[None]:
-    """Make PostgreSQL read each key's first or last row from an ordered index.
-
-    If the planner underestimates the rows per key, it otherwise reads and sorts all of them.
-    """
-    conn.execute(text("set local enable_sort = off"))
-    yield
-    conn.execute(text("set local enable_sort to default"))
 
 
 def check_count(of: Delta, sink: Sink, count: int) -> int:
@@ -165,12 +141,8 @@ def overlap(conn: Connection, sink: Sink, rows: Rows, dead: Sink, letters: Rows)
     written = select_rows(rows, sink, "_partition", "_offset").subquery()
     rejected = select_rows(letters, dead, "_partition", "_offset").subquery()
     same = sa.and_(written.c._partition == rejected.c._partition, written.c._offset == rejected.c._offset)
-    position = conn.execute(
-        select(rejected)
-        .select_from(rejected.join(written, same, full=True))
-        .where(func.coalesce(same, sa.false()))
-        .limit(1)
-    ).first()
+    with by_index(conn):
+        position = conn.execute(pairs(written, rejected, same).limit(1)).first()
     return None if position is None else overlap_message(*position)
 
 

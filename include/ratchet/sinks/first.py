@@ -14,6 +14,7 @@ from ratchet.sinks import delta
 from ratchet.sinks.bulk_merge import Update
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import distinct_on, same_keys, txid_of_key
+from ratchet.sinks.planning import opaque
 from ratchet.sinks.port import Delta, Rows, Touched
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.columns import Column, parse_columns
@@ -98,7 +99,7 @@ class First(Keyed, frozen=True):
     def contenders(self, of: Delta, touched: Touched) -> CompoundSelect[*tuple[Any, ...]]:
         """Select the txids of the rows, besides a revision's own, that may lose or gain a key when it is merged."""
         (same_key,) = same_keys(self.target, touched.keys, self.key_names)
-        old, new = self.target.c._txid, touched.folded.c._txid
+        old, new = opaque(self.target.c._txid), touched.folded.c._txid
         # A released row can also precede a duplicate in its own transaction.
         may_lose = old > of.txid if of.release is None else old >= of.txid
         return select(old).join(touched.keys, same_key).where(may_lose).union(select(new).where(new > of.txid))

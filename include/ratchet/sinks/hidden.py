@@ -20,6 +20,7 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import writers as registrations
 from ratchet.ledger.work import Relation
 from ratchet.sinks import delta
+from ratchet.sinks.planning import by_index
 from ratchet.sinks.port import Delta, Sink
 
 if TYPE_CHECKING:
@@ -85,7 +86,7 @@ def checking(conn: Connection, sink: Sink, of: Delta) -> Generator[None]:
     def count(conn: Connection) -> int:
         # Parallel workers would compete with the DELETE.
         conn.exec_driver_sql("set local max_parallel_workers_per_gather = 0")
-        with delta.by_index(conn):
+        with by_index(conn):
             return delta.count_rows(conn, sink, [of.txid], of.rows.writers)
 
     background = BackgroundRead(conn, count) if of.rows.count >= _BACKGROUND_ROWS else None

@@ -32,15 +32,15 @@ from ratchet.ledger.faults import Faults
 from ratchet.ledger.work import counted
 from ratchet.sinks import bulk_merge, changed_keys, delta, exchanged, fingerprints
 from ratchet.sinks.checksum import MODULUS, row_hash
+from ratchet.sinks.key_search import KeySearch, addressed, in_deltas, is_among, without_index
 from ratchet.sinks.keys import count_rows, has_null, key_hash, matches_in, same_keys, temporary, txid_of_key
+from ratchet.sinks.planning import disabled_plans, in_index_order, make_room
 from ratchet.sinks.port import Applied, Check, Delta, Sink, Stretch, Taken, Touched, Voted
 from ratchet.sinks.storage import with_storage_parameters
 from ratchet.sinks.types import DELETED, TXID, as_hashed, sql_column, sql_name
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import DeclaredDestination, To, listed, misfit_of_keys
 
-WORK_BYTES = 64 * 2**20
-"""What a fold may use of the server's memory for each sort and each set of rows that it keeps."""
 _TOLD_EVERY = 10_000
 _AT_ONCE = 500
 """The deltas of so many transactions are looked at by one query."""
@@ -266,7 +266,7 @@ class Keyed(Sink, frozen=True):
             self._check_before(conn, of, of.release.before)
         # In key order, later statements visit each index page once.
         keys = sa.union_all(*versions).subquery("versions")
-        with bulk_merge.disabled_plans(conn, "hashagg"):
+        with disabled_plans(conn, "hashagg"):
             conn.execute(insert(touched).from_select(self.key_names, select(keys).distinct().order_by(*keys.c)))
         count_rows(conn, touched)
         fingerprint = self._start_fingerprint(conn, of)
@@ -306,7 +306,7 @@ class Keyed(Sink, frozen=True):
             seen = select(self.delta).where(self.delta.c._txid <= head).subquery("seen")
             winners = self.reduced(seen, self._names).subquery("winners")
             rows = select(winners).join(keys, same_keys(winners, keys, self.key_names)[0])
-            with bulk_merge.disabled_plans(conn, "nestloop", "hashjoin", "indexscan"):
+            with disabled_plans(conn, "nestloop", "hashjoin", "indexscan"):
                 conn.execute(insert(folded).from_select(winners.c.keys(), rows))
             # Keys with a null are still searched for.
             matches = matches[1:]
@@ -321,7 +321,7 @@ class Keyed(Sink, frozen=True):
         deltas, wanted = self.delta, left.keys
         since = select(deltas).where(deltas.c._txid > left.head, deltas.c._txid <= head)
         since = since.cte("since").prefix_with("MATERIALIZED")
-        return [select(since).join(wanted, same_key) for same_key in same_keys(since, wanted, self.key_names)]
+        return [without_index(since, wanted)]
 
     def is_damaged(self, conn: Connection, left: Touched, head: int) -> bool:
         """Whether the rows that `refold` is about to replace were modified outside ratchet.
@@ -334,8 +334,8 @@ class Keyed(Sink, frozen=True):
             self._add(conn, left.previous, rows)
         state, wanted = self.target, left.keys
         expected = self.living(self.reduced(left.previous, self._names).subquery("reduced"))
-        stored = (select(state).join(wanted, same_key) for same_key in same_keys(state, wanted, self.key_names))
-        both = sa.union_all(expected, *stored).subquery("versions")
+        stored = select(KeySearch.indexed(conn, state, self.key_names, wanted).rows(wanted))
+        both = sa.union_all(expected, stored).subquery("versions")
         unpaired = select(both).group_by(*both.c).having(func.count() == 1).subquery("unpaired")
         return conn.execute(select(func.count()).select_from(unpaired)).scalar_one() > 0
 
@@ -446,21 +446,22 @@ class Keyed(Sink, frozen=True):
         state: FromClause = self.target
         seen: FromClause = select(self.delta).where(self.delta.c._txid <= head).subquery("seen")
         if since > 1:
-            state, seen = (self._touched_since(of, head, since) for of in (state, seen))
+            state, seen = self._touched_since(head, since)
         anew = self.living(self.reduced(seen, self._names).subquery("reduced")).subquery("anew")
         is_, fold = select(*(state.c[n] for n in names)), select(*(anew.c[n] for n in names))
         missing, surplus = fold.except_all(is_).subquery("missing"), is_.except_all(fold).subquery("surplus")
         counts = [conn.execute(select(func.count()).select_from(rows)).scalar_one() for rows in (missing, surplus)]
         return max(counts)
 
-    def _touched_since(self, rows: FromClause, head: int, since: int) -> FromClause:
-        """Those rows, of the state or of deltas, whose keys a transaction from `since` on has touched."""
+    def _touched_since(self, head: int, since: int) -> tuple[FromClause, FromClause]:
+        """Those rows, of the state and of deltas, whose keys a transaction from `since` on has touched."""
         deltas, into, keys = self.delta, self.target, self.key_names
         by_delta = select(*(deltas.c[k] for k in keys)).where(deltas.c._txid.between(since, head))
         in_state = select(*(into.c[k] for k in keys)).where(into.c._txid >= since)
-        touched = by_delta.union(in_state).subquery("touched")
-        parts = [select(*rows.c).join(touched, same) for same in same_keys(rows, touched, keys)]
-        return sa.union_all(*parts).subquery()
+        touched = by_delta.union(in_state).cte("touched")
+        is_seen = txid_of_key(deltas) <= head
+        parts = [in_deltas(deltas, touched, same, is_seen) for same in same_keys(deltas, touched, keys)]
+        return KeySearch.scanning(into, keys).rows(touched), sa.union_all(*parts).subquery()
 
     def merge(self, conn: Connection, after: int, until: int) -> int:
         """Merge the deltas up to `until` into one row a key, where `after` is up to where that was done before.
@@ -474,12 +475,14 @@ class Keyed(Sink, frozen=True):
         fresh = fresh.subquery("fresh")
         base = temporary(conn, self._named("base"), deltas.columns)
         for same_key in same_keys(deltas, fresh, names):
-            old = select(*(deltas.c[c] for c in columns)).join(fresh, same_key).where(deltas.c._txid <= until)
+            old = in_deltas(deltas, fresh, same_key, txid_of_key(deltas) <= until)
             conn.execute(insert(base).from_select(columns, old))
-        gone = 0
-        for same_key in same_keys(deltas, base, names):
-            same = and_(same_key, txid_of_key(deltas) == base.c._txid)
-            gone += conn.execute(delete(deltas).where(same)).rowcount
+        same = and_(same_keys(deltas, base, names)[0], txid_of_key(deltas) == base.c._txid)
+        gone = conn.execute(delete(deltas).where(same)).rowcount
+        rows = addressed(deltas)
+        for same_key in same_keys(rows, fresh, names)[1:]:
+            old = in_deltas(rows, fresh, same_key, txid_of_key(rows) <= until)
+            gone += conn.execute(delete(deltas).where(is_among(old))).rowcount
         # What is merged is nobody's any more.
         others = [c for c in columns if c not in ("_txid", "_writer")]
         merged = self.kept_in_base(self.reduced(base, others).subquery("reduced"))
@@ -538,7 +541,7 @@ class Keyed(Sink, frozen=True):
     ) -> None:
         """Fold these keys from all their deltas up to the head, where none can stand for others."""
         deltas = self.delta
-        self._add(conn, folded, select(deltas).join(wanted, same_key).where(deltas.c._txid <= head))
+        self._add(conn, folded, in_deltas(deltas, wanted, same_key, txid_of_key(deltas) <= head))
 
     def _add(self, conn: Connection, folded: Table, rows: sa.Select) -> int:
         """Merge rows of deltas by key, add them to `folded`, and return the number of keys."""
@@ -549,7 +552,7 @@ class Keyed(Sink, frozen=True):
     def _add_winners(self, conn: Connection, folded: Table, wanted: Table, winner: FromClause) -> None:
         """Add the row that a lateral subquery finds in an index for each key."""
         rows = select(*winner.c[*folded.c.keys()]).select_from(wanted.join(winner, sa.true()))
-        with delta.in_index_order(conn):
+        with in_index_order(conn):
             conn.execute(insert(folded).from_select(folded.c.keys(), rows))
 
     def _put(self, conn: Connection, keys: Table, folded: Table) -> None:
@@ -560,8 +563,10 @@ class Keyed(Sink, frozen=True):
         if living < touched:
             # EXCEPT takes a null for another, and hashes.
             gone = select(keys).except_(select(*rows.c[*names])).subquery("gone")
-            for same_key in same_keys(into, gone, names):
-                conn.execute(delete(into).where(same_key))
+            search = KeySearch.indexed(conn, into, names, keys)
+            search.lock(conn, gone)
+            for deletion in search.deletions(gone):
+                conn.execute(deletion)
         folded.drop(conn)
 
 
@@ -580,13 +585,6 @@ def _delta(sink: Keyed) -> Table:
     table = delta.table(sink.home, sink).to_metadata(MetaData())
     sink.index(table)
     return table
-
-
-def make_room(conn: Connection) -> None:
-    """Let this database transaction sort and keep rows in memory, and not compile what it runs once."""
-    # PostgreSQL's 4 MB are meant for many sessions at a time; of a pipeline's folds there is one.
-    room = func.greatest(func.pg_size_bytes(func.current_setting("work_mem")), WORK_BYTES)
-    conn.execute(select(func.set_config("work_mem", func.concat(room, "B"), True), func.set_config("jit", "off", True)))
 
 
 def _modulo(fingerprint: int) -> str:

@@ -9,6 +9,8 @@ import sqlalchemy as sa
 from sqlalchemy import Connection, FromClause, Table, and_, cast, func, or_
 from sqlalchemy.dialects import postgresql
 
+from ratchet.sinks.planning import opaque
+
 
 def same_keys(one: FromClause, other: FromClause, keys: list[str]) -> list[sa.ColumnElement[bool]]:
     """Conditions that together pick the pairs of one key, a null being like another.
@@ -16,11 +18,13 @@ def same_keys(one: FromClause, other: FromClause, keys: list[str]) -> list[sa.Co
     The first is for keys without nulls, and an index of the keys serves it, which none does for IS NOT DISTINCT FROM;
     the second is for the others, and is left out where the columns allow no null. By IS NOT DISTINCT FROM alone
     PostgreSQL would compare all with all, so rows are matched by their hash first, which an index may have.
+    The second must not be a plain join condition; see `key_search`.
     """
     conditions = [and_(*(one.c[k] == other.c[k] for k in keys))]
     if any(one.c[k].nullable and other.c[k].nullable for k in keys):
         are_same = (one.c[k].is_not_distinct_from(other.c[k]) for k in keys)
-        conditions.append(and_(has_null(one, keys), key_hash(one, keys) == key_hash(other, keys), *are_same))
+        have_nulls = has_null(one, keys), has_null(other, keys)
+        conditions.append(and_(*have_nulls, key_hash(one, keys) == key_hash(other, keys), *are_same))
     return conditions
 
 
@@ -35,8 +39,7 @@ def matches_in(conn: Connection, rows: FromClause, keys: Table) -> list[sa.Colum
 @lru_cache(maxsize=256)
 def _matches(rows: FromClause, keys: Table) -> tuple[sa.ColumnElement[bool], ...]:
     """Return the same objects each time, so that statements can be cached by them."""
-    equal, *with_nulls = same_keys(rows, keys, keys.c.keys())
-    return equal, *(and_(has_null(keys, keys.c.keys()), each) for each in with_nulls)
+    return tuple(same_keys(rows, keys, keys.c.keys()))
 
 
 def has_null(of: FromClause, keys: list[str]) -> sa.ColumnElement[bool]:
@@ -58,7 +61,7 @@ def txid_of_key(deltas: FromClause) -> sa.ColumnElement[int]:
     By the bare column PostgreSQL looks for a key's last row in the index of txids where keys seem to be few, and
     reads the whole table for a key that is not there.
     """
-    return deltas.c._txid + sa.literal_column("0")
+    return opaque(deltas.c._txid)
 
 
 def record_hash(columns: Iterable[sa.ColumnElement]) -> sa.ColumnElement[int]:

@@ -23,8 +23,8 @@ import sqlalchemy as sa
 from sqlalchemy import CTE, ColumnElement, Connection, FromClause, Select, Table, func, select
 from sqlalchemy.exc import DataError, IntegrityError
 
-from ratchet.sinks.bulk_merge import disabled_plans
 from ratchet.sinks.keys import same_keys, txid_of_key
+from ratchet.sinks.planning import disabled_plans
 
 LEVEL_STEP = 2**56
 FANOUT = 8

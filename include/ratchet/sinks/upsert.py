@@ -8,15 +8,17 @@ from typing import TYPE_CHECKING, ClassVar, Literal, NoReturn
 
 import sqlalchemy as sa
 from pydantic import field_validator, model_validator
-from sqlalchemy import CTE, Connection, FromClause, Table, and_, case, delete, func, or_, select
+from sqlalchemy import CTE, Connection, FromClause, Table, and_, case, func, or_, select
 from sqlalchemy.sql.selectable import LateralFromClause
 
 from ratchet.errors import Refused, StageMismatch
 from ratchet.ledger.work import OffsetRange
 from ratchet.sinks import delta
 from ratchet.sinks.bulk_merge import Update
-from ratchet.sinks.keyed import Keyed, make_room
+from ratchet.sinks.key_search import KeySearch
+from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import distinct_on, same_keys, temporary, txid_of_key
+from ratchet.sinks.planning import in_index_order, make_room, opaque
 from ratchet.sinks.port import Applied, Delta, Rows, Taken, Touched
 from ratchet.sinks.types import DELETED, POSITION, TXID
 from ratchet.spec.columns import Column, parse_columns
@@ -205,12 +207,18 @@ class Upsert(Keyed, frozen=True):
         return kept if self.order else kept.where(~reduced.c._deleted)
 
     def _changes(self, conn: Connection, merged: CTE, of: Delta) -> list[CTE]:
-        into, keys = self.target, self.key_names
-        goes = [_is_later(into.c[self.order], merged.c[self.order])] if self.order else []
+        into, deleted_keys = self.target, self._mine(of, self.delta.c._deleted)
+
+        def is_deleted(rows: FromClause) -> sa.ColumnElement[bool]:
+            goes = [_is_later(rows.c[self.order], merged.c[self.order])] if self.order else []
+            return and_(merged.c._deleted, *goes)
+
         # Step 1: deletions.
+        search = KeySearch.indexed(conn, into, self.key_names, deleted_keys)
+        search.lock(conn, deleted_keys)
         deletions = [
-            delete(into).where(merged.c._deleted, same_key, *goes).returning(into.c._txid).cte(f"deleted_{n}")
-            for n, same_key in enumerate(same_keys(into, merged, keys))
+            deletion.returning(into.c._txid).cte(f"deleted_{n}")
+            for n, deletion in enumerate(search.deletions(merged, is_deleted))
         ]
         # Step 2: the rows that live.
         return [*deletions, *super()._changes(conn, merged, of)]
@@ -234,7 +242,7 @@ class Upsert(Keyed, frozen=True):
         # In the order of the index of deletions: PostgreSQL would else look for one through the whole table.
         any_one = select(deltas._txid).where(deltas._deleted, deltas._txid < txid)
         any_one = any_one.order_by(*(deltas[k] for k in self.key_names)).limit(1)
-        with delta.in_index_order(conn):
+        with in_index_order(conn):
             return conn.execute(any_one).first() is not None
 
     def _not_deleted_later(self, living: sa.Select, merged: FromClause, order: str, txid: int) -> sa.Select:
@@ -309,12 +317,12 @@ class Upsert(Keyed, frozen=True):
     def _check_deletions(self, conn: Connection, of: Delta) -> None:
         """A deletion of a row that came from another partition; other rows are counted as they are folded."""
         mine, into = self._mine(of, self.delta.c._deleted), self.target
-        for same_key in same_keys(mine, into, self.key_names):
-            other = and_(same_key, mine.c._partition != into.c._partition, into.c._txid >= of.since)
-            found = select(*(mine.c[k] for k in self.key_names)).join_from(mine, into, other)
-            clash = conn.execute(found.limit(1)).one_or_none()
-            if clash is not None:
-                self._refuse(conn, of, tuple(clash))
+        others = KeySearch.indexed(conn, into, self.key_names, mine).rows(
+            mine, lambda rows: and_(mine.c._partition != rows.c._partition, opaque(rows.c._txid) >= of.since)
+        )
+        clash = conn.execute(select(*others.c[*self.key_names]).limit(1)).one_or_none()
+        if clash is not None:
+            self._refuse(conn, of, tuple(clash))
 
     def _check_earlier(self, conn: Connection, of: Delta, mine: FromClause) -> None:
         """A key whose last row of an earlier transaction came from another partition, and was no deletion."""
@@ -323,7 +331,7 @@ class Upsert(Keyed, frozen=True):
             last = self._last(same_key, txid_of_key(self.delta).between(of.since, of.txid - 1))
             is_other = and_(~last.c._deleted, last.c._partition != mine.c._partition)
             found = select(*(mine.c[k] for k in keys)).join_from(mine, last, is_other)
-            with delta.in_index_order(conn):
+            with in_index_order(conn):
                 clash = conn.execute(found.limit(1)).one_or_none()
             if clash is not None:
                 self._refuse(conn, of, tuple(clash))
@@ -342,7 +350,7 @@ class Upsert(Keyed, frozen=True):
             is_other = and_(~before.c._deleted, before.c._partition != following.c._partition)
             joined = wanted.join(before, sa.true()).join(following, is_other)
             found = select(*(wanted.c[k] for k in self.key_names)).select_from(joined)
-            with delta.in_index_order(conn):
+            with in_index_order(conn):
                 clash = conn.execute(found.limit(1)).one_or_none()
             if clash is not None:
                 self._refuse(conn, of, tuple(clash), last)

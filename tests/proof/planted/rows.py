@@ -62,8 +62,8 @@ PLANTS = [
     plant(
         "keys are folded anew from rows above the head too",
         "sinks/keyed.py",
-        "select(deltas).join(wanted, same_key).where(deltas.c._txid <= head)",
-        "select(deltas).join(wanted, same_key)",
+        "in_deltas(deltas, wanted, same_key, txid_of_key(deltas) <= head)",
+        "in_deltas(deltas, wanted, same_key)",
     ),
     plant(
         "the last rows of keys are looked for above the head too",
@@ -180,7 +180,7 @@ PLANTS = [
     plant(
         "a deletion deletes what has a greater order",
         "sinks/upsert.py",
-        "        goes = [_is_later(into.c[self.order], merged.c[self.order])] if self.order else []",
+        "        goes = [_is_later(rows.c[self.order], merged.c[self.order])] if self.order else []",
         "        goes = []",
     ),
     plant(

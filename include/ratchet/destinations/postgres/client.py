@@ -63,7 +63,8 @@ marks = Table(
 )
 
 _MAKE_PUTS = "create temp table ratchet_puts on commit drop as select {columns} from {place} with no data"
-_DELETE = "delete from {place} at using {puts} puts where puts._txid is null and at._txid is not null and {same}"
+# For "+ 0", see `sinks.planning.opaque`.
+_DELETE = "delete from {place} at using {puts} puts where puts._txid is null and at._txid + 0 is not null and {same}"
 _INSERT = (
     "insert into {place} as at ({columns}) select {columns} from {puts} puts where _txid is not null "
     "on conflict ({keys}) do update set {new} where at._txid is not null"

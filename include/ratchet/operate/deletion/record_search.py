@@ -32,6 +32,7 @@ from ratchet.protocol import code_versions
 from ratchet.protocol.applied import are_applied
 from ratchet.sinks.keys import same_keys
 from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.planning import lookup, opaque, pairs
 from ratchet.sinks.upsert import Upsert
 from ratchet.source.kept import reader
 from ratchet.spec.pipeline import Pipeline
@@ -152,15 +153,18 @@ class Search:
     def _hidden_rows(self, conn: Connection) -> Iterator[tuple[Location, bool, Location]]:
         """Yield each match in an Upsert's deltas, whether it is a deletion, and each row that it may override."""
         columns = (func.unnest(literal(list(each), ARRAY(BigInteger))) for each in zip(*self.matches, strict=True))
-        matches = select(*columns)
+        position = "_txid", "_partition", "_offset"
+        matches = select(*(each.label(name) for each, name in zip(columns, position, strict=True))).subquery()
         for sink in (each for each in sinks_of(self.spec) if isinstance(each, Upsert)):
-            match, row = sink.delta.alias("matched"), sink.delta.alias("hidden")
-            at, row_at = (each.c["_txid", "_partition", "_offset"] for each in (match, row))
-            is_relevant = match.c._deleted | among(match.c._txid, list({each.txid for each in self._deletions}))
-            is_earlier = row.c._txid <= (self.line.head if sink.order else match.c._txid)
+            c, row = sink.delta.c, sink.delta.alias("hidden")
+            is_relevant = c._deleted | among(c._txid, list({each.txid for each in self._deletions}))
+            has_matches = among(c._txid, list({each.txid for each in self.matches}))
+            relevant = select(*c[*sink.key_names, *position, "_deleted"]).where(is_relevant, has_matches).subquery()
+            match = pairs(relevant, matches, tuple_(*relevant.c[position]) == tuple_(*matches.c)).subquery("matched")
+            is_earlier = opaque(row.c._txid) <= (self.line.head if sink.order else match.c._txid)
             for same_key in same_keys(match, row, sink.key_names):
-                query = select(*at, match.c._deleted, *row_at).where(is_relevant, tuple_(*at).in_(matches))
-                query = query.where(same_key, is_earlier, ~row.c._deleted)
+                hidden = lookup(match, select(*row.c[position]).where(same_key, is_earlier, ~row.c._deleted))
+                query = hidden.with_only_columns(*match.c[*position, "_deleted"], *hidden.selected_columns)
                 for pair in map(list, conn.execute(query, execution_options={"yield_per": 10_000})):
                     yield Location(*pair[:3]), pair[3], Location(*pair[4:])
 

@@ -17,8 +17,9 @@ from ratchet.ledger.states import State
 from ratchet.ledger.topics import of_kafka
 from ratchet.ledger.transactions import newest_revision, read_line
 from ratchet.operate.naming import TOPIC, partition_of, resolve_partition
-from ratchet.sinks import delta, retention
+from ratchet.sinks import retention
 from ratchet.sinks.lookup import all_sinks_of, sinks_of
+from ratchet.sinks.planning import by_index
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.pipeline import Pipeline
@@ -224,7 +225,7 @@ def _sink_rows(
     if query is None:
         return Found(sink.name, (), Unknown.COMBINED)
     # After revisions have scattered the rows, PostgreSQL would otherwise scan the whole table.
-    with delta.by_index(conn):
+    with by_index(conn):
         cells = conn.execute(query.limit(MAX_RESULTS)).mappings().all()
     # Readers see Kafka's partition number, with the topic in a separate column.
     shown = (

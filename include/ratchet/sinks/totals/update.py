@@ -6,8 +6,10 @@ import sqlalchemy as sa
 from sqlalchemy import Connection, FromClause, Table, func, select, union_all
 from sqlalchemy.dialects.postgresql import insert
 
-from ratchet.sinks.keyed import Keyed, make_room
+from ratchet.sinks.key_search import KeySearch
+from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import count_rows, has_null, temporary
+from ratchet.sinks.planning import make_room, opaque
 from ratchet.sinks.port import Applied, Delta, Touched
 from ratchet.sinks.totals import key_log
 from ratchet.sinks.totals.sink import ROWS, Query, Totals, value_count
@@ -45,44 +47,55 @@ class TotalsUpdate:
         """
         self._conn, self._totals, self._delta, self._number = conn, totals, delta, number
         self._temporary: list[Table] = []
+        self._corrections: FromClause | None = None
+        self._difference: Query | None = None
         if intact is not None or totals.lacks_its_row(conn):
-            self._groups = totals.corrections(intact)
-        else:
-            self._groups = self._plan(revised) if revised or delta.rows.count else None
+            self._corrections = totals.corrections(intact)
+        elif revised or delta.rows.count:
+            self._difference = self._plan(revised)
+            self._corrections = totals.corrections() if self._difference is None else None
 
     def apply(self, revision: int, *, log: bool) -> Applied:
         """Write the changed groups after the parent's merge, and return the commit's record of them."""
         conn, totals, commit = self._conn, self._totals, (self._delta.txid, revision)
-        changed = 0 if self._groups is None else _store(conn, totals, self._groups, commit[0], commit if log else None)
+        groups, search = self._corrections, KeySearch.scanning(totals.target, totals.key_names)
+        if self._difference is not None:
+            difference = self._difference.cte("_difference")
+            if search.patterns is None:
+                # The search reads the difference too.
+                difference = self._save("difference", self._difference)
+                count_rows(conn, difference)
+            search = KeySearch.indexed(conn, totals.target, totals.key_names, difference)
+            stored = select(*search.rows(difference).c[*difference.c.keys()])
+            groups = select(_summed(totals, select(difference), stored)).cte("_groups")
+        changed = 0 if groups is None else _store(conn, totals, groups, search, commit[0], commit if log else None)
         for table in self._temporary:
             table.drop(conn)
         logged = {key_log.COUNT: changed + key_log.take_over(conn, totals, commit)} if log else {}
         return {"rows": changed, "columns": list(map(str, totals.declared)), **logged}
 
-    def _plan(self, revised: Touched | None) -> FromClause:
-        """Save what the merge will overwrite, and return the query that then gives the changed groups."""
+    def _plan(self, revised: Touched | None) -> Query | None:
+        """Save what the merge will overwrite, and return the query for the difference, or None if a scan is cheaper."""
         totals, parent, txid = self._totals, self._totals.parent, self._delta.txid
         make_room(self._conn)
         overwrites = revised is not None or parent.updates_keys
         speedup = _ARRAY_SPEEDUP if not revised and self._keys_fit_array() else 1
         if self._is_scan_cheaper(searches=(2 if overwrites else 1) / speedup):
-            return totals.corrections()
+            return None
         if revised:
             # The refold drops its own table of keys.
             keys = self._save("keys", select(revised.keys).distinct())
             count_rows(self._conn, keys)
-            rows = _matching(parent.target, keys, parent.key_names)
+            rows = KeySearch.indexed(self._conn, parent.target, parent.key_names, keys).rows(keys)
         else:
             rows = self._touched_rows()
         if not overwrites:
-            # For the bare column, PostgreSQL would expect one row and might compare it with every key.
-            is_new = rows.c._txid + 0 >= txid
-            added = totals.aggregate(rows).where(is_new).having(func.count() > 0)
-            return _plus_stored(totals, added.cte("_difference"))
+            is_new = opaque(rows.c._txid) >= txid
+            return totals.aggregate(rows).where(is_new).having(func.count() > 0)
         before = self._save("before", totals.aggregate(rows, negate=True))
         both = _summed(totals, select(before), totals.aggregate(rows))
         is_changed = sa.or_(*(both.c[name] != 0 for name in totals.value_names))
-        return _plus_stored(totals, select(both).where(is_changed).cte("_difference"))
+        return select(both).where(is_changed)
 
     def _touched_rows(self) -> FromClause:
         """Select the parent's rows with the delta's keys, searching the index in key order."""
@@ -90,9 +103,11 @@ class TotalsUpdate:
         table, names = parent.target, parent.key_names
         keys = select(*parent.delta.c[*names]).where(parent.delta.c._txid == self._delta.txid)
         if not self._keys_fit_array():
-            return _matching(table, keys.distinct().order_by(*keys.selected_columns).subquery(), names)
+            search = KeySearch.indexed(self._conn, table, names, keys.subquery())
+            return search.rows(keys.distinct().order_by(*keys.selected_columns).subquery())
         in_array = table.c[names[0]] == sa.any_(func.array(keys.scalar_subquery()))
-        _, *with_nulls = _key_conditions(table, keys.subquery(), names)
+        is_null = has_null(table, names) & keys.where(has_null(parent.delta, names)).exists()
+        with_nulls = [is_null] if table.c[names[0]].nullable else []
         return union_all(*(select(table).where(same) for same in (in_array, *with_nulls))).subquery()
 
     def _keys_fit_array(self) -> bool:
@@ -128,25 +143,8 @@ def recompute(conn: Connection, totals: Totals, last_txid: int, *, log: bool) ->
     txid = conn.execute(select(func.max(totals.parent.target.c._txid))).scalar() or last_txid
     if not txid:
         return conn.execute(sa.delete(totals.target)).rowcount
-    return _store(conn, totals, totals.corrections(), txid, key_log.MIGRATION if log else None)
-
-
-def _key_conditions(table: Table, keys: FromClause, names: list[str]) -> list[sa.ColumnElement[bool]]:
-    """Return disjoint conditions for the table's rows that have one of these distinct keys.
-
-    No index finds composite keys with nulls, and a join could scan the table for each. IS TRUE keeps PostgreSQL from
-    making the subquery a join, so it hashes the keys and scans at most once.
-    """
-    conditions = [sa.and_(*(table.c[name] == keys.c[name] for name in names))]
-    if any(table.c[name].nullable for name in names):
-        wanted = select(func.jsonb_build_array(*keys.c[*names])).where(has_null(keys, names))
-        is_wanted = func.jsonb_build_array(*table.c[*names]).in_(wanted).is_(True)
-        conditions.append(sa.and_(wanted.exists(), has_null(table, names), is_wanted))
-    return conditions
-
-
-def _matching(table: Table, keys: FromClause, names: list[str]) -> FromClause:
-    return union_all(*(select(table).where(same) for same in _key_conditions(table, keys, names))).subquery()
+    search = KeySearch.scanning(totals.target, totals.key_names)
+    return _store(conn, totals, totals.corrections(), search, txid, key_log.MIGRATION if log else None)
 
 
 def _summed(totals: Totals, *terms: Query) -> FromClause:
@@ -155,12 +153,9 @@ def _summed(totals: Totals, *terms: Query) -> FromClause:
     return select(*keys, *(func.sum(rows.c[n]).label(n) for n in totals.value_names)).group_by(*keys).subquery()
 
 
-def _plus_stored(totals: Totals, difference: FromClause) -> FromClause:
-    stored = _matching(totals.target, difference, totals.key_names)
-    return select(_summed(totals, select(difference), select(*stored.c[*difference.c.keys()]))).cte("_groups")
-
-
-def _store(conn: Connection, totals: Totals, groups: FromClause, txid: int, log_as: key_log.Commit | None) -> int:
+def _store(
+    conn: Connection, totals: Totals, groups: FromClause, search: KeySearch, txid: int, log_as: key_log.Commit | None
+) -> int:
     """Write the groups, delete the empty ones, and return the number of both."""
     table, keys = totals.target, totals.key_names
     values: dict[str, sa.ColumnElement] = {**dict(groups.c.items()), TXID.name: sa.literal(txid, sa.BigInteger)}
@@ -173,7 +168,7 @@ def _store(conn: Connection, totals: Totals, groups: FromClause, txid: int, log_
     empty = select(groups).where(~stays).subquery("_empty")
     statements = [
         write.on_conflict_do_update(index_elements=keys, set_=updates),
-        *(sa.delete(table).where(same) for same in _key_conditions(table, empty, keys)),
+        *search.deletions(empty),
         *([key_log.entries(totals, groups, log_as)] if log_as else []),
     ]
     count = select(func.count()).select_from(groups)
