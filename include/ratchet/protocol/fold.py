@@ -66,7 +66,7 @@ def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> It
         awaited_as = row.revision if sink.name in awaited else None
         has_totals = any(each.derived_from == sink.name for each in spec.sinks)
         committed = voted_of(conn, spec.name, sink, row.txid) if has_totals and replaces and not release else None
-        options = private, renamed, release, awaited_as, has_totals, committed
+        options = private, renamed, release, awaited_as, has_totals, committed, row.records
         yield sink, Delta(spec.name, line.topics, row.txid, rows, replaces, since, until, *options)
 
 

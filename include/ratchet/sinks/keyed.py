@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from typing import Any, ClassVar, Self
 
 import sqlalchemy as sa
@@ -223,17 +223,7 @@ class Keyed(Sink, frozen=True):
             return None
         # MERGE cannot match null keys, and its row count would not separate deletions from writes.
         is_remaining = is_deleted | has_null_key
-        totals = select(
-            fingerprints.hash_sum(merged, self.written).label("fingerprint"),
-            count.scalar_subquery().label("found"),
-            func.count().filter(~is_deleted).label("living"),
-            func.count().filter(is_remaining).label("remaining"),
-        )
-
-        def summarize(reader: Connection) -> sa.Row:
-            make_room(reader)
-            return reader.execute(totals).one()
-
+        summarize = partial(self._summarize, of=of)
         background = BackgroundRead(conn, summarize)
         changed = bulk_merge.write(conn, self.target, self.key_names, rows, update, of.rows.count)
         summary = background.result() or summarize(conn)
@@ -247,6 +237,25 @@ class Keyed(Sink, frozen=True):
             delta.check_count(of, self, conn.execute(count).scalar_one())
         self._check_folded(conn, of, summary.living, changed)
         return self._noted(of, summary.fingerprint) | self._inserted(changed)
+
+    def _summarize(self, conn: Connection, of: Delta) -> sa.Row:
+        """Return a large delta's fingerprint and counts."""
+        make_room(conn)
+        mine = self.rows_of(of.pipeline, of.txid).subquery("mine")
+        rows = self.reduced(mine, self._names).subquery("merged")
+        count: sa.ColumnElement[int] = select(func.count()).select_from(mine).scalar_subquery()
+        # If no writer met a key twice, probably none repeats. Sorting only the keys to prove it is cheaper.
+        if self.has_positions and len(self.key_names) == 1 and of.rows.count == of.records:
+            if conn.scalar(select(func.count(mine.c[self.key_names[0]].distinct()))) == of.rows.count:
+                rows, count = mine, func.count()
+        is_deleted = rows.c.get(DELETED.name, sa.false())
+        totals = select(
+            fingerprints.hash_sum(rows, self.written).label("fingerprint"),
+            count.label("found"),
+            func.count().filter(~is_deleted).label("living"),
+            func.count().filter(is_deleted | has_null(rows, self.key_names)).label("remaining"),
+        )
+        return conn.execute(totals).one()
 
     def _inserted(self, changed: int) -> Applied:
         """Record the number of rows that were not duplicates, if the sink never updates a row."""

@@ -125,6 +125,8 @@ class Delta:
     """Whether a revision must find out if the rows that it replaces were modified outside ratchet."""
     committed: Voted | None = None
     """The result that a replay replaces, if the sink has totals."""
+    records: int | None = None
+    """The number of records that were read."""
 
 
 @dataclass(frozen=True)

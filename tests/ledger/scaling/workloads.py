@@ -148,7 +148,7 @@ class Workload(Sandbox):
                 self._keys.append(key := {"k": version, "j": None if draw() < nulls else version % 7})
             value = {"v": version, "customer": key["k"] % 10, "at": f"2025-03-0{1 if draw() < late else 2}T12:00:00Z"}
             is_deleted = draw() < 0.1
-            if draw() < 0.05:
+            if version % 20 == 7:
                 records.append(Record("{", key))
             elif self.spec.source.key:
                 records.append(Record(None if is_deleted else value, key))

@@ -87,6 +87,13 @@ def test_new_and_known_keys_merge_in_one_attempt(ledger: Ledger, log: Log) -> No
     assert [fault for check in verify(ledger, SPEC) for fault in check.faults] == []
 
 
+def test_distinct_keys_have_the_same_fingerprint_without_a_sort(ledger: Ledger, log: Log) -> None:
+    load(ledger, log, [("b", 1), ("a", 2)])
+    load(ledger, log, [("c", 3), ("a", 4)], deleted=["a"])
+    assert dict(query(ledger, "select k, a from newest")) == {"b": 1, "c": 3}
+    assert [fault for check in verify(ledger, SPEC) for fault in check.faults] == []
+
+
 def test_trigger_may_map_a_new_key_to_a_known_one(ledger: Ledger, log: Log) -> None:
     query(
         ledger,

@@ -93,7 +93,10 @@ class TotalsUpdate:
             is_new = opaque(rows.c._txid) >= txid
             return totals.aggregate(rows).where(is_new).having(func.count() > 0)
         before = self._save("before", totals.aggregate(rows, negate=True))
-        both = _summed(totals, select(before), totals.aggregate(rows))
+        # The limit drops no group. It tells the planner that the unanalyzed table is small.
+        both = _summed(
+            totals, select(before).limit(None if revised else self._delta.rows.count), totals.aggregate(rows)
+        )
         is_changed = sa.or_(*(both.c[name] != 0 for name in totals.value_names))
         return select(both).where(is_changed)
 
