@@ -102,6 +102,11 @@ class Streaming:
         )
         return seconds
 
+    def load_orders(self, name: str, topic: str, folder: str) -> float:
+        """Run the `orders` job on the topic's new records, and return the seconds."""
+        (seconds,) = self._answer(_Orders(self._kafka, self._url, _jdbc(self._url), name, topic, folder))
+        return seconds
+
     def _run(self, backlog: Backlog, writer: Writer, batch_size: int, insert: str) -> list[float]:
         """The moments; RuntimeError that names the log."""
         make(self._url, {CONTROL: "last_batch bigint not null"})
@@ -112,7 +117,7 @@ class Streaming:
             raise RuntimeError(f"{len(ends)} micro-batches, not {len(backlog.plans)}")
         return ends
 
-    def _answer(self, request: _Request | _Sent) -> list[float]:
+    def _answer(self, request: _Request | _Sent | _Orders) -> list[float]:
         stdin = _pipe(self._process.stdin)
         stdin.write(json.dumps(vars(request)) + "\n")
         stdin.flush()
@@ -148,6 +153,18 @@ class _Sent:
     sink: Sink
     target: str
     home: str
+
+
+@dataclass(frozen=True)
+class _Orders:
+    """The arguments of the `orders` job."""
+
+    kafka: dict[str, str]
+    url: str
+    jdbc: dict[str, str]
+    name: str
+    topic: str
+    folder: str
 
 
 def _records(spark: Any, request: _Request | _Sent) -> Any:
@@ -281,6 +298,8 @@ def main() -> None:
     """Answer requests until the input ends."""
     from pyspark.sql import SparkSession
 
+    from benchmarks.end_to_end.orders import streaming as orders
+
     jars = os.environ["BENCH_JARS"]
     spark = (
         SparkSession.builder.master("local[2]")
@@ -301,7 +320,10 @@ def main() -> None:
     )
     for line in sys.stdin:
         asked = json.loads(line)
-        ends = _send(spark, _Sent(**asked)) if "sink" in asked else _stream(spark, _Request(**asked))
+        if "jdbc" in asked:
+            ends = [orders.load(spark, **asked)]
+        else:
+            ends = _send(spark, _Sent(**asked)) if "sink" in asked else _stream(spark, _Request(**asked))
         print(_ANSWER + json.dumps(ends), flush=True)
     spark.stop()
 

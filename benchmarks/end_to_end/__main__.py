@@ -9,6 +9,7 @@ import argparse
 import json
 import platform
 import signal
+import sys
 import time
 from typing import Any
 
@@ -17,17 +18,21 @@ import psycopg
 from benchmarks.command import console
 from benchmarks.end_to_end import airflow_runs, flink, report
 from benchmarks.end_to_end.contestants import Contest
-from benchmarks.end_to_end.workloads import CONTESTANTS, FLINK, KEEPING, OTHER_WORKLOADS, RATCHET, THREADS, WORKLOADS
+from benchmarks.end_to_end.orders import contest as orders
+from benchmarks.end_to_end.orders.workloads import ORDERS, VARIANTS
+from benchmarks.end_to_end.workloads import CONTESTANTS, FLINK, STREAMING, THREADS, WORKLOADS
 from benchmarks.works import WORKS as THREADED_WORKLOADS
 from ratchet.dev.stack import CHECKOUT, CORES, Stack
 
 HOME = CHECKOUT / ".state" / "bench-airflow"
+ALL_WORKLOADS = ORDERS | WORKLOADS
+ALL_CONTESTANTS = tuple(dict.fromkeys([*CONTESTANTS, *VARIANTS]))
 
 
 def main() -> None:
     """Measure the selected workloads, then print and save the results."""
     options = _parse_arguments()
-    if not set(options.works) <= WORKLOADS.keys():
+    if not set(options.works) <= ALL_WORKLOADS.keys():
         from benchmarks import throughput
 
         print("Only the threaded harness has all of these workloads, so this run is `make bench-threads`.")
@@ -35,15 +40,15 @@ def main() -> None:
     entrants = {
         name: selected
         for name in options.works
-        if (selected := [each for each in WORKLOADS[name].contestants if each in options.contestants])
+        if (selected := [each for each in ALL_WORKLOADS[name].contestants if each in options.contestants])
     }
     if not entrants:
         raise SystemExit("The selected contestants run none of the selected workloads. Change WORKS or CONTESTANTS.")
     needed = set().union(*entrants.values())
     servers = {"postgres", "kafka"}
-    if needed & {RATCHET, KEEPING, THREADS, *OTHER_WORKLOADS}:
+    if needed - {FLINK, STREAMING}:
         servers.add("connect")
-    if needed & {RATCHET, KEEPING, *OTHER_WORKLOADS}:
+    if needed - {FLINK, STREAMING, THREADS}:
         servers.add("airflow")
 
     # Without this, SIGTERM would skip the stack's shutdown and leave Airflow's workers running.
@@ -57,8 +62,11 @@ def main() -> None:
     }
     if FLINK in needed:
         flink.build(HOME / "flink")
-    deployed = [WORKLOADS[name].for_contestant(each) for name, selected in entrants.items() for each in selected]
+    deployed = [WORKLOADS[name].for_contestant(each) for name in entrants.keys() - ORDERS for each in entrants[name]]
     env = airflow_runs.write_project(HOME / "project", deployed, options.records)
+    for name in entrants.keys() & ORDERS:
+        ORDERS[name].deploy(HOME / "project", entrants[name])
+    sys.path.append(str(HOME / "project"))
     with (
         Stack(
             HOME, servers, env=env, lasting=True, before_airflow=_reset, alter=flink.allow_prepared_transactions
@@ -66,10 +74,14 @@ def main() -> None:
         Contest(stack, options.records, options.runs, lambda line: output.print(line, markup=False)) as contest,
     ):
         for name, contestants in entrants.items():
-            workload = WORKLOADS[name]
-            records = workload.backlog(stack.kafka, options.records, is_warmup=False).records
-            for phase, measurements in contest.measure(workload, contestants).items():
-                result["works"][phase] = report.summarize(workload, records, measurements)
+            if name in ORDERS:
+                records = ORDERS[name].records(options.records)
+                phases = {name: orders.measure(contest, ORDERS[name], contestants)}
+            else:
+                records = WORKLOADS[name].backlog(stack.kafka, options.records, is_warmup=False).records
+                phases = contest.measure(WORKLOADS[name], contestants)
+            for phase, measurements in phases.items():
+                result["works"][phase] = report.summarize(ALL_WORKLOADS[name].aims, records, measurements)
             result |= {"minutes": round((time.monotonic() - started) / 60, 1), "peak_memory": stack.peak_memory()}
             # Saving after each workload keeps its results if a later one fails.
             (HOME / "result.json").write_text(json.dumps(result, indent=2))
@@ -80,7 +92,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--records", type=int, default=8_000_000)
     parser.add_argument("--runs", type=int, default=3)
-    for option, names in (("--works", WORKLOADS), ("--contestants", CONTESTANTS)):
+    for option, names in (("--works", ALL_WORKLOADS), ("--contestants", ALL_CONTESTANTS)):
         parser.add_argument(
             option, type=lambda text: text.split(","), default=list(names), help=f"any of {','.join(names)}"
         )
@@ -88,11 +100,11 @@ def _parse_arguments() -> argparse.Namespace:
     min_records = max((w.partitions * w.divisor for w in WORKLOADS.values() if w.name in options.works), default=32)
     if options.runs < 1 or options.records < min_records:
         parser.error(f"--runs must be at least 1, and --records at least {min_records}.")
-    if not set(options.contestants) <= set(CONTESTANTS):
-        parser.error(f"Unknown contestant. Choose from {', '.join(CONTESTANTS)}.")
-    if not any(set(options.works) <= known.keys() for known in (WORKLOADS, THREADED_WORKLOADS)):
+    if not set(options.contestants) <= set(ALL_CONTESTANTS):
+        parser.error(f"Unknown contestant. Choose from {', '.join(ALL_CONTESTANTS)}.")
+    if not any(set(options.works) <= known.keys() for known in (ALL_WORKLOADS, THREADED_WORKLOADS)):
         parser.error(
-            f"Unknown workload. Choose from {', '.join(WORKLOADS)}, "
+            f"Unknown workload. Choose from {', '.join(ALL_WORKLOADS)}, "
             f"or from those of `make bench-threads`: {', '.join(THREADED_WORKLOADS)}."
         )
     return options

@@ -21,7 +21,7 @@ from ratchet import Pipeline
 from ratchet.dev.stack import CHECKOUT, Stack
 
 LAKES = CHECKOUT / ".state" / "bench-airflow" / "lakes"
-_PACKAGE = "bench_pipelines"
+PACKAGE = "bench_pipelines"
 _POLL_SECONDS = 0.25
 _TIMEOUT_SECONDS = 1_800
 _COMMITTED = """
@@ -50,7 +50,7 @@ def write_project(folder: Path, workloads: Iterable[Workload], records: int) -> 
     would also run during the peers' turns.
     """
     shutil.rmtree(folder, ignore_errors=True)
-    package, dags = folder / _PACKAGE, folder / "dags"
+    package, dags = folder / PACKAGE, folder / "dags"
     package.mkdir(parents=True)
     dags.mkdir()
     shutil.copy(CHECKOUT / "dags" / "pipeline_dags.py", dags)
@@ -62,7 +62,7 @@ def write_project(folder: Path, workloads: Iterable[Workload], records: int) -> 
             (package / f"{arguments[0]}.py").write_text(source)
     return {
         "PYTHONPATH": str(folder),
-        "RATCHET_PIPELINES": _PACKAGE,
+        "RATCHET_PIPELINES": PACKAGE,
         "AIRFLOW__CORE__DAGS_FOLDER": str(dags),
         f"AIRFLOW_CONN_{lakes.CATALOG.upper()}": json.dumps(
             {"conn_type": "iceberg", "extra": lakes.catalog_properties(LAKES)}

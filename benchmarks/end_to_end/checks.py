@@ -65,14 +65,20 @@ def check_topic(topic: str, backlog: Backlog) -> None:
     check_batches(topic, (decoder.decode(batch.column("_value")).columns for batch in batches), backlog)
 
 
-def check_kept(url: str, pipeline: str, backlog: Backlog) -> int:
-    """Return the bytes of a pipeline's kept records. Raises WrongOutput unless it has as many as the backlog."""
+def count_kept(url: str, pipeline: str) -> tuple[int, int]:
+    """Read a pipeline's kept records, and return their number and their stored bytes."""
     with Ledger(url) as ledger, ledger.snapshot() as conn:
         manifests = list(kept.manifests(conn, pipeline))
         count = sum(len(batch) for manifest in manifests for batch in reader.read(conn, manifest))
+    return count, sum(manifest.contents.bytes for manifest in manifests)
+
+
+def check_kept(url: str, pipeline: str, backlog: Backlog) -> int:
+    """Return the bytes of a pipeline's kept records. Raises WrongOutput unless it has as many as the backlog."""
+    count, size = count_kept(url, pipeline)
     if count != backlog.records:
         raise WrongOutput(f"{pipeline} kept {count:,} of {backlog.records:,} records.")
-    return sum(manifest.contents.bytes for manifest in manifests)
+    return size
 
 
 def check_batches(output: str, batches: Iterable[pa.RecordBatch], backlog: Backlog) -> None:

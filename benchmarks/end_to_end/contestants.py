@@ -55,7 +55,7 @@ class Contest(Bench):
         """Return the measurements by phase and contestant, without the warm-up."""
         warmup, backlog = (workload.backlog(self.stack.kafka, self.records, is_warmup) for is_warmup in (True, False))
         self.tell(f"{workload.name}: {backlog.records:,} records")
-        self._delete_output_topics()
+        self.delete_output_topics()
         measurements: dict[str, dict[str, list[Measurement]]] = {
             phase: {name: [] for name in contestants} for phase in workload.phases
         }
@@ -69,7 +69,7 @@ class Contest(Bench):
             return {f"{phase}, {name}": measurement.seconds for phase, measurement in results.items()}
 
         self.alternate(backlog, [partial(take_turn, name) for name in contestants], warmup)
-        self._delete_output_topics()
+        self.delete_output_topics()
         return measurements
 
     @cached_property
@@ -111,7 +111,7 @@ class Contest(Bench):
             self._check_sink(workload, spec, backlog)
             if workload.keep_records:
                 measurements[-1].counts["MiB kept"] = checks.check_kept(self.url, spec.name, backlog) // 2**20
-        self._drop_pipeline(spec)
+        self.drop_pipeline(spec)
         if is_source:
             self._delete_topics([topic])
         return measurements
@@ -133,7 +133,7 @@ class Contest(Bench):
         with CpuMeter(self.stack.pids()) as cpu:
             seconds = Drain(self.url, self.stack.kafka, self.stack.spark, spec).run()
         self._check_table(workload, spec.sinks[0].name, backlog)
-        self._drop_pipeline(spec)
+        self.drop_pipeline(spec)
         return Measurement(seconds, cpu.seconds)
 
     def _run_flink(self, workload: Workload, phases: Sequence[Backlog], attempt: int = 1) -> list[Measurement]:
@@ -191,7 +191,7 @@ class Contest(Bench):
         else:
             checks.check_table(self.url, table, backlog)
 
-    def _drop_pipeline(self, spec: Pipeline) -> None:
+    def drop_pipeline(self, spec: Pipeline) -> None:
         """Drop the tables at once, so that autovacuum does not process them during the next turn."""
         with Ledger(self.url) as ledger:
             drop(ledger, spec.name, "the run was measured", "make bench")
@@ -205,7 +205,7 @@ class Contest(Bench):
             settings = {"num_partitions": PARTITIONS, "replication_factor": 1}
             client.admin.create_topics({topic: settings}, wait_for_metadata=True)  # pyright: ignore[reportCallIssue]: outdated stubs
 
-    def _delete_output_topics(self) -> None:
+    def delete_output_topics(self) -> None:
         with Kafka(self.stack.kafka) as client:
             topics = client.admin.list_topics()
         self._delete_topics([topic for topic in topics if topic == MARKS or topic.startswith(OUTPUT_PREFIX)])

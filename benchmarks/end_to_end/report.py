@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import asdict
 from statistics import median
 from typing import Any
@@ -9,15 +10,15 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.bench import Aim
 from benchmarks.end_to_end.contestants import Measurement
 from benchmarks.end_to_end.cpu import MACHINE
-from benchmarks.end_to_end.workloads import Workload
 
 
-def summarize(workload: Workload, records: int, measurements: dict[str, list[Measurement]]) -> dict[str, Any]:
+def summarize(aims: Sequence[Aim], records: int, measurements: dict[str, list[Measurement]]) -> dict[str, Any]:
     """Return a workload's entry in result.json. An aim is evaluated only if both of its contestants ran."""
     seconds = {name: [run.seconds for run in runs] for name, runs in measurements.items()}
-    ratios = {aim: aim.value(seconds) for aim in workload.aims if {aim.of, aim.beside} <= seconds.keys()}
+    ratios = {aim: aim.value(seconds) for aim in aims if {aim.of, aim.beside} <= seconds.keys()}
     return {
         "records": records,
         "runs": {name: [asdict(run) for run in runs] for name, runs in measurements.items()},

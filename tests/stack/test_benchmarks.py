@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from benchmarks.curves import CURVES
+from benchmarks.end_to_end.orders.workloads import ORDERS
 from benchmarks.end_to_end.workloads import WORKLOADS
 from benchmarks.works import WORKS
 from ratchet.dev.stack import CHECKOUT
@@ -62,7 +63,7 @@ def test_every_workload_is_measured_through_airflow_beside_its_peers() -> None:
     process = subprocess.run(command, cwd=CHECKOUT, capture_output=True, text=True, timeout=SECONDS)
     assert process.returncode == 0, process.stdout + process.stderr
     results = json.loads((CHECKOUT / ".state" / "bench-airflow" / "result.json").read_text())["works"]
-    phases = {phase: workload for workload in WORKLOADS.values() for phase in workload.phases}
+    phases = ORDERS | {phase: workload for workload in WORKLOADS.values() for phase in workload.phases}
     assert list(results) == list(phases)
     for name, workload in phases.items():
         runs = results[name]["runs"]
