@@ -20,6 +20,7 @@ import pyarrow.compute as pc
 from ratchet.formats.cells import Cell, Cells
 from ratchet.formats.columnar import text as texts
 from ratchet.formats.columnar.arrays import Rows
+from ratchet.formats.columnar.sparse import take_rows
 from ratchet.formats.connect.producers import TRUNCATION
 from ratchet.formats.connect.signs import find_sightings
 from ratchet.formats.drift import DriftDetector
@@ -283,8 +284,7 @@ class Envelope:
         deleted = np.zeros(len(parents), bool)
         if decoded.deleted is not None:
             deleted = decoded.deleted.to_numpy(zero_copy_only=False)
-        if errors:
-            kept = ~np.isin(parents, np.array(list(errors), np.int64))
+        if errors and not (kept := ~np.isin(parents, np.array(list(errors), np.int64))).all():
             columns = columns.filter(pa.array(kept)) if columns.num_columns else columns
             parents, deleted = parents[kept], deleted[kept]
         gone = np.empty(0, np.int64)
@@ -490,7 +490,7 @@ def _taken(array: pa.Array, parents: Rows) -> pa.Array:
     if not len(parents):
         return pa.nulls(0, array.type)
     is_whole = len(parents) == len(array) and _is_ascending(parents)
-    return array if is_whole else array.take(pa.array(parents))
+    return array if is_whole else take_rows(array, parents)
 
 
 def _is_ascending(parents: Rows) -> bool:

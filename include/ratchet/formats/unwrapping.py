@@ -8,6 +8,7 @@ from typing import cast
 
 import pyarrow as pa
 
+from ratchet.formats.columnar.sparse import error_column
 from ratchet.formats.key_fields import StructuredDecoder, WholeKeyDecoder
 from ratchet.formats.measures import lengths
 from ratchet.formats.port import Decoded, Decoder, Format, NoRow, TooManyRows, Use
@@ -64,7 +65,7 @@ class _Advising:
             suffix = advice(values[number].as_py(), integer=self._integer, has_registry=self._has_registry)
             # A nested format may have added it already.
             errors[number] = error.removesuffix(suffix) + suffix
-        return replace(decoded, errors=pa.array(map(errors.get, range(len(values))), pa.string()))
+        return replace(decoded, errors=error_column(errors, len(values)))
 
 
 class _Unwrapping:

@@ -30,6 +30,7 @@ def excerpt(found: bytes | str) -> str:
     """The first characters of what was found, as text that any database holds."""
     if isinstance(found, bytes):
         found = found[: EXCERPT * 4 + 4].decode(errors="replace")
-    characters = (" " if c in "\t\r\n" else c if c.isprintable() else f"\\u{ord(c):04x}" for c in found[: EXCERPT + 1])
-    shown = "".join(characters)
+    shown = found[: EXCERPT + 1]
+    if not shown.isprintable():
+        shown = "".join(" " if c in "\t\r\n" else c if c.isprintable() else f"\\u{ord(c):04x}" for c in shown)
     return shown if len(shown) <= EXCERPT else shown[:EXCERPT] + "…"

@@ -10,6 +10,7 @@ import pyarrow as pa
 
 from ratchet.formats.cells import Cell
 from ratchet.formats.columnar.arrays import Rows, Vector
+from ratchet.formats.columnar.sparse import error_column, take_rows
 from ratchet.formats.port import Decoded, NoRow
 
 Row = list[Cell]
@@ -39,7 +40,7 @@ def merge_with_fallback(
         rows = pa.RecordBatch.from_arrays([v.array for v in vectors], schema=schema)
         cut = sum(len(v.cut) for v in vectors)
         return Decoded(rows, pa.array(parents.astype(np.int32)), pa.nulls(count, pa.string()), cut=cut)
-    errors: list[str | None] = [None] * count
+    errors: dict[int, str] = {}
     cells: list[Row] = []
     fallback_parents: list[int] = []
     cut = 0
@@ -54,13 +55,15 @@ def merge_with_fallback(
         cut += result.cut
     kept = ~np.isin(parents, list(doubtful))
     cut += sum(int(kept[v.cut].sum()) for v in vectors)
-    mask, parents = pa.array(kept), np.concatenate([parents[kept], np.array(fallback_parents, np.int64)])
-    order = np.argsort(parents, kind="stable")
-    slow = [pa.array([row[i] for row in cells], t.type) for i, t in enumerate(schema)]
-    both = [pa.concat_arrays([v.array.filter(mask), other]) for v, other in zip(vectors, slow, strict=True)]
-    arrays, parents = [array.take(pa.array(order)) for array in both], parents[order]
-    rows = pa.RecordBatch.from_arrays(arrays, schema=schema)
-    return Decoded(rows, pa.array(parents, pa.int32()), pa.array(errors, pa.string()), cut=cut)
+    arrays, order = [v.array for v in vectors], np.flatnonzero(kept)
+    if cells:
+        slow = [pa.array([row[i] for row in cells], t.type) for i, t in enumerate(schema)]
+        arrays = [pa.concat_arrays(both) for both in zip(arrays, slow, strict=True)]
+        order = np.concatenate([order, len(parents) + np.arange(len(cells))])
+        parents = np.concatenate([parents, np.array(fallback_parents, np.int64)])
+        order = order[np.argsort(parents[order], kind="stable")]
+    rows = pa.RecordBatch.from_arrays([take_rows(array, order) for array in arrays], schema=schema)
+    return Decoded(rows, pa.array(parents[order], pa.int32()), error_column(errors, count), cut=cut)
 
 
 def fallback_indexes(vectors: Sequence[Vector], nullable: Sequence[bool], parents: Rows) -> set[int]:
