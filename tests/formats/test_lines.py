@@ -9,7 +9,7 @@ import pytest
 from ratchet import Append, Pipeline, Topic
 from ratchet.errors import SpecError
 from ratchet.ledger.topics import Topics
-from ratchet.spark.decode import NO_ROW, TALLY, Decoding, frame_schema, total
+from ratchet.spark.decode import NO_ROW, Decoding, frame_schema
 from ratchet.spark.intake import Intake
 from ratchet.spark.servers import Servers
 
@@ -38,7 +38,7 @@ def test_a_worker_decodes_what_a_spec_declares():
     decoding = pickle.loads(
         pickle.dumps(Decoding(Intake(spec().source, Topics.one("t", "id"), Servers({}), False, None)))
     )
-    frame, _ = decoding(iter([batch_of(SENT)]))
+    (frame,) = decoding(iter([batch_of(SENT)]))
     assert dict(zip(frame.schema.names, frame.schema.types, strict=True)) == frame_schema(TOPIC)
     rows = [r for r in frame.to_pylist() if r["_error"] is None and r["_n"] != NO_ROW]
     assert [(r["_offset"], r["_n"], r["line"], r["sender"], r["at"]) for r in rows] == [
@@ -52,14 +52,6 @@ def test_a_worker_decodes_what_a_spec_declares():
         103: "the key: found invalid UTF-8 at byte 0, wanted text",
         105: "no value (a tombstone)",
     }
-
-
-def test_a_task_that_ran_twice_is_counted_once():
-    decoding = Decoding(Intake(spec().source, Topics.one("t", "id"), Servers({}), False, None))
-    records = batch_of(SENT)
-    frames = [frame for batch in (records[:3], records[3:], records[:3]) for frame in decoding(iter([batch]))]
-    tally = total(report for frame in frames for report in frame[TALLY].drop_null().to_pylist())
-    assert ([*tally.records.values()], [*tally.passed.values()], tally.errors) == ([6], [106], 3)
 
 
 def test_a_sink_takes_its_columns_from_any_format():

@@ -38,7 +38,7 @@ from ratchet.errors import (
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
 from ratchet.source.kafka import Kafka
-from ratchet.spark import engine, frame_lane
+from ratchet.spark import engine, record_cache
 from ratchet.spark.engine import connect_session
 from ratchet.spark.servers import Servers
 from ratchet.spark.slice import run_slice
@@ -369,9 +369,8 @@ def into_two(df):
 
 def test_records_that_were_kept_are_let_go_when_the_job_is_interrupted(rig, mark, monkeypatch):
     kept = []
-    whole = frame_lane._cached
-    monkeypatch.setattr(frame_lane, "MIN_CACHED_OFFSETS", 0)
-    monkeypatch.setattr(frame_lane, "_cached", lambda decoded: kept.append(decoded) or whole(decoded))
+    whole = record_cache.RecordCache
+    monkeypatch.setattr(record_cache, "RecordCache", lambda decoded: kept.append(decoded) or whole(decoded))
     sinks = [Append(SINK, columns="a int"), Append("rows2", columns="a int")]
     spec, work = prepared(rig, into_two, sinks=sinks)
 

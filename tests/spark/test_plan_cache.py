@@ -6,7 +6,6 @@ import subprocess
 import pytest
 
 from ratchet import Append, Pipeline, Sql, Topic
-from ratchet.spark import frame_lane
 from ratchet.spark.engine import session_for
 from tests.formats.lines import Lines
 from tests.until import until
@@ -30,8 +29,7 @@ def frames(records):
 @pytest.mark.parametrize(
     "transform", [None, address(frames), Sql(**dict.fromkeys(SINKS, "select line from records"))], ids=KINDS
 )
-def test_finished_jobs_leave_no_code_on_the_server(rig, spark_connect, monkeypatch, transform):
-    monkeypatch.setattr(frame_lane, "MIN_CACHED_OFFSETS", 0)
+def test_finished_jobs_leave_no_code_on_the_server(rig, spark_connect, transform):
     topic = rig.topic()
     rig.send(topic, *[b"text"] * (JOBS + 1))
     spec = Pipeline(

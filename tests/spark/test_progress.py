@@ -35,7 +35,7 @@ def test_slow_job_logs_its_spark_tasks(rig, spark_connect, monkeypatch):
     job = ConnectJob(spark_connect.spark, spec, work, rig.ledger, rig.servers)
     with capture_logs() as logs, log_progress("processing"):
         attend(job, rig.ledger, rig.claim, spec.lease_seconds)
-    pattern = r"Still processing \(.* elapsed\): 0 of 1 Spark task finished, 1 running\.( Current step: .+)?"
+    pattern = r"Still processing \(.* elapsed\): 0 of 1 Spark task finished, 1 running\. Current step: transforming.*"
     assert any(re.fullmatch(pattern, entry["event"]) for entry in logs), logs
 
 

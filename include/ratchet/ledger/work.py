@@ -224,6 +224,8 @@ class Vote:
     """The registry schemas that it fetched for kept records."""
     sightings: Sequence[object] = ()
     """What its change events show about their source tables, in the stored form."""
+    warnings: tuple[str, ...] = ()
+    """The operations of a DataFrame transform whose results depend on the batch or the attempt."""
 
 
 Relation = tuple[str, str]

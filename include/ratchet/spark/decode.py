@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 import pyarrow as pa
@@ -22,10 +21,6 @@ from ratchet.values.arrow import arrow_type
 
 NO_ROW = -1
 """The `_n` of a valid record that produces no row."""
-END = -2
-"""The `_n` of the extra row that ends a task's output."""
-TALLY = "_tally"
-"""The task's tally in that row, and null in all others."""
 
 _HIDDEN = [
     ("_partition", spark.IntegerType()),
@@ -58,13 +53,15 @@ _HIDDEN = [
 def decode(source: DataFrame, intake: Intake, spec: Pipeline | None = None) -> DataFrame:
     """Read and decode records into the declared value columns, the key columns, and hidden columns.
 
-    The hidden ones are those of `_HIDDEN`, `_deleted` if tombstones are deletions, `_error` (null for a valid record)
-    and TALLY. Declared columns are null if there is an error, or if `_n` is NO_ROW or END.
+    The hidden ones are those of `_HIDDEN`, `_deleted` if tombstones are deletions, and `_error` (null for a valid
+    record). Declared columns are null if there is an error, or if `_n` is NO_ROW.
     """
-    status_fields = [spark.StructField("_error", spark.StringType()), spark.StructField(TALLY, spark.StringType())]
-    return source.mapInArrow(
-        checked(Decoding(intake), spec), spark.StructType([*good_fields(intake.topic), *status_fields])
-    )
+    schema = spark.StructType(good_fields(intake.topic)).add("_error", spark.StringType())
+    return source.mapInArrow(checked(Decoding(intake), spec), schema)
+
+
+def valid_rows(decoded: DataFrame) -> DataFrame:
+    return decoded.where("_error is null and _n >= 0").drop("_error")
 
 
 def good_fields(topic: Topic) -> list[spark.StructField]:
@@ -87,16 +84,7 @@ class Decoding:
 
     @withholding
     def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        """Yield the decoded records, and then a row with their tally, which proves that the read was complete."""
-        tally = Tally()
-        for opened in self.intake.opened(batches, tally):
-            yield self._to_batch(opened)
-        yield self._tally_row(tally)
-
-    def _tally_row(self, tally: Tally) -> pa.RecordBatch:
-        nulls = {name: pa.nulls(1, kind) for name, kind in frame_schema(self.intake.topic).items()}
-        cells = {"_n": pa.array([END], pa.int32()), TALLY: pa.array([tally.to_json()], pa.string())}
-        return pa.RecordBatch.from_pydict(nulls | cells)
+        yield from map(self._to_batch, self.intake.opened(batches, Tally()))
 
     def _to_batch(self, opened: Opened) -> pa.RecordBatch:
         """Concatenate a batch's rows, its dead letters, and its records that produced no row."""
@@ -115,23 +103,11 @@ class Decoding:
             arrays["_n"] = pa.array(numbers[: -counts[2]] + [NO_ROW] * counts[2], pa.int32())
         errors = [pa.nulls(counts[0], pa.string()), dead.column("error"), pa.nulls(counts[2], pa.string())]
         arrays["_error"] = pa.concat_arrays(errors)
-        arrays[TALLY] = pa.nulls(sum(counts), pa.string())
         return pa.RecordBatch.from_pydict(arrays)
-
-
-def total(reports: Iterable[str]) -> Tally:
-    """Add up the values of TALLY. A task that Spark ran more than once counts once."""
-    return Tally.sum({_input_of(report): report for report in reports}.values())
-
-
-def _input_of(report: str) -> str:
-    """Identify a task by what it read. Its partition id will not do, since `coalesce` gives several the same one."""
-    tally = json.loads(report)
-    return json.dumps([tally["parts"], tally["passed"]], sort_keys=True)
 
 
 def frame_schema(topic: Topic) -> dict[str, pa.DataType]:
     """Return the Arrow types of the decoded DataFrame's columns."""
     declared = {c.name: arrow_type(c.type) for c in topic.columns}
     deleted = {"_deleted": pa.bool_()} if topic.deletes else {}
-    return {**declared, **HIDDEN, **deleted, "_error": pa.string(), TALLY: pa.string()}
+    return {**declared, **HIDDEN, **deleted, "_error": pa.string()}

@@ -1,38 +1,36 @@
-"""The DataFrame execution path, which runs a DataFrame or SQL transform as one Spark job per sink."""
+"""The DataFrame execution path: one Spark job reads a slice, and another transforms it and writes all sinks."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from datetime import datetime
-from functools import reduce
 
-from py4j.protocol import Py4JError
 from pyspark.errors import PySparkException
-from pyspark.sql import Column, DataFrame, Observation
+from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from ratchet.ledger.work import SinkVote, SliceWork
 from ratchet.sinks.lookup import sink_of, sinks_of
-from ratchet.sinks.writer import Into
-from ratchet.spark.decode import TALLY, decode, total
+from ratchet.sinks.writer import Into, Written, vote_for
+from ratchet.spark.batch_limits import MAX_ROW_BYTES, batch_limits
 from ratchet.spark.failure import is_sparks
 from ratchet.spark.intake import Intake
+from ratchet.spark.query_plan import QueryPlan
+from ratchet.spark.record_cache import RECORD_GUARD, record_cache
 from ratchet.spark.result import letters_of, rows_of
-from ratchet.spark.screening import screened
-from ratchet.spark.statements import run_statements, sql_errors
+from ratchet.spark.screening import reject
+from ratchet.spark.statements import is_statement_error, needs_numbering, run_statements, sql_errors
 from ratchet.spark.tally import Tally
-from ratchet.spark.writing import CheckFailed, write
+from ratchet.spark.writing import CheckFailed, Writing, write
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql
 from ratchet.transforms.lookups import reason_masker
 from ratchet.transforms.result import check_names, raised
 from ratchet.transforms.screen import Screen
 
-_NO_ROWS = SinkVote((), 0, 0)
-MIN_CACHED_OFFSETS = 20_000
-"""The number of offsets from which caching the decoded records saves more than it costs."""
+MIN_TUNED_OFFSETS = 20_000
+"""The number of offsets from which tuning the cache and the batches saves more than it costs."""
 
 Step = Callable[[str], AbstractContextManager[None]]
 """Times a step by its name."""
@@ -40,64 +38,67 @@ Step = Callable[[str], AbstractContextManager[None]]
 
 def run(
     source: DataFrame, spec: Pipeline, intake: Intake, work: SliceWork, into: Into, screen: Screen, step: Step
-) -> tuple[dict[str, SinkVote], Tally]:
-    """Write a slice, a job for each sink; the first pass over the records also counts them.
+) -> tuple[dict[str, SinkVote], Tally, tuple[str, ...]]:
+    """Write a slice, and return its votes, its tally and the warnings about its transform.
 
-    1. Read and decode; cache the records if several sinks need them.
-    2. Transform the good ones.
-    3. Check and write each sink's rows in one pass, until a row fails.
-    4. If one failed, remove the bad records from every sink. The vote will not name the writers of step 3, so their
-       rows are discarded like those of a repeated Spark task.
-    5. Write the dead letters, and after step 4 all sinks.
+    1. Call the transform, and inspect its plan.
+    2. Read, keep, decode and cache the records, and write the decoder's dead letters.
+    3. Check and write the rows of all sinks.
+    4. If a row failed, remove the bad records from every sink and write again. The vote will not name the writers of
+       step 3, so their rows are discarded like those of a repeated Spark task.
     """
-    with ExitStack() as stack:
+    # Tuning assumes that the transform does not enlarge rows a hundredfold. A retry assumes nothing.
+    is_tuned = sum(map(len, work.ranges)) >= MIN_TUNED_OFFSETS and work.token.try_number == 1
+    with batch_limits(source.sparkSession) as lift_byte_limit, record_cache(source, spec, intake, into) as cache:
         # Step 1
-        with step("decode"):
-            decoded = decode(source, intake, spec)
-            if len(spec.sinks) > 1 and sum(map(len, work.ranges)) >= MIN_CACHED_OFFSETS:
-                decoded = stack.enter_context(_cached(decoded))
-            observation = Observation(f"read_{work.token.txid}_{work.token.slice}_{time.monotonic_ns()}")
-            observed = decoded.observe(observation, *_aggregates())
-        # Step 2
         with step("transform"):
-            result = transform_decoded(spec, work.txn_time, observed)
-            is_consumed = _is_consumed(observation)
-            *declared, dead_letters = sinks_of(spec)
-            rows = {sink.name: rows_of(spec, sink, result[sink.name]) for sink in declared}
+            result = apply_transform(spec, work.txn_time, cache.rows, numbered=False)
+            rows = {sink.name: rows_of(spec, sink, result[sink.name]) for sink in sinks_of(spec)[:-1]}
+            if DEAD_LETTERS in result:
+                rows[DEAD_LETTERS] = _letter_rows(spec, result[DEAD_LETTERS])
+            # SQL was validated with the spec.
+            is_sql = isinstance(spec.transform, Sql)
+            plan = QueryPlan.of(rows.values()) if is_tuned or not is_sql else QueryPlan("", "")
+        # Step 2
+        with step("decode"):
+            tally, undecodable = cache.fill(omit_record=is_tuned and not plan.may_evaluate(RECORD_GUARD))
         # Step 3
-        votes: dict[str, SinkVote] = {}
-        with suppress(CheckFailed):
-            for sink in declared:
-                with step(f"write {sink.name}"), sql_errors(spec, sink.name):
-                    votes[sink.name] = write(rows[sink.name], sink, into, screen)
-        tally = _collect_tally(observed, None if is_consumed else observation)
-        dead = dead_letter_rows(spec, observed, result, errors=tally.errors)
-        if dead is not None:
-            rows[DEAD_LETTERS] = dead
+        with step("write"):
+            if is_tuned and tally.row_bytes <= MAX_ROW_BYTES:
+                lift_byte_limit()
+            try:
+                written, findings = _write(spec, rows, into, screen), []
+            except CheckFailed as failure:
+                written, findings = {}, failure.findings
         # Step 4
-        if len(votes) < len(declared):
+        if findings:
             with step("screen"):
-                rows, votes = screened(spec, screen, decoded, rows), {}
-        # Step 5: a lookup may have changed since step 4. With alternatives, only a whole record can be judged.
-        recheck = screen if len(work.limits.alternatives) == 1 else None
-        for sink in (*declared, dead_letters):
-            if sink.name in rows.keys() - votes.keys():
-                with step(f"write {sink.name}"), sql_errors(spec, sink.name):
-                    votes[sink.name] = write(rows[sink.name], sink, into, None if sink is dead_letters else recheck)
-        votes.setdefault(DEAD_LETTERS, _NO_ROWS)
-    return votes, tally
+                rows = reject(spec, screen, source, intake, rows, findings)
+                # A lookup may have changed since step 3. With alternatives, only a whole record can be judged.
+                written = _write(spec, rows, into, screen if len(work.limits.alternatives) == 1 else None)
+    written[DEAD_LETTERS] = [*undecodable, *written.get(DEAD_LETTERS, ())]
+    return {name: vote_for(writers) for name, writers in written.items()}, tally, () if is_sql else plan.warnings
 
 
-def transform_decoded(spec: Pipeline, txn_time: datetime, decoded: DataFrame) -> dict[str, DataFrame]:
-    """Transform the records that were decoded successfully, and return the results by sink."""
-    return apply_transform(
-        spec, txn_time, decoded.where(F.col("_error").isNull() & (F.col("_n") >= 0)).drop("_error", TALLY)
-    )
+def _write(spec: Pipeline, rows: dict[str, DataFrame], into: Into, screen: Screen | None) -> dict[str, list[Written]]:
+    def task(name: str) -> Writing:
+        return Writing(sink_of(spec, name), into, None if name == DEAD_LETTERS else screen, needs_numbering(spec, name))
+
+    try:
+        return write([(frame, task(name)) for name, frame in rows.items()])
+    except PySparkException as error:
+        # Spark's error does not say which statement failed, so evaluate each by itself.
+        for name, frame in rows.items() if is_statement_error(spec, error) else ():
+            with sql_errors(spec, name):
+                frame.write.save(format="noop", mode="overwrite")
+        raise
 
 
-def apply_transform(spec: Pipeline, txn_time: datetime, good: DataFrame) -> dict[str, DataFrame]:
-    """Add `_txn_time` to valid records and transform them."""
-    result = _call_transform(spec, good.withColumn("_txn_time", F.lit(txn_time)))
+def apply_transform(
+    spec: Pipeline, txn_time: datetime, good: DataFrame, *, numbered: bool = True
+) -> dict[str, DataFrame]:
+    """Add `_txn_time` to valid records and transform them. See `run_statements` for `numbered`."""
+    result = _call_transform(spec, good.withColumn("_txn_time", F.lit(txn_time)), numbered)
     position, letters = ["_partition", "_offset"], result.get(DEAD_LETTERS)
     if letters is None or not spec.source.value.may_give_several_rows:
         return result
@@ -109,9 +110,9 @@ def apply_transform(spec: Pipeline, txn_time: datetime, good: DataFrame) -> dict
     return {**result, DEAD_LETTERS: letters.drop("_record").join(records, position, "left")}
 
 
-def _call_transform(spec: Pipeline, records: DataFrame) -> dict[str, DataFrame]:
+def _call_transform(spec: Pipeline, records: DataFrame, numbered: bool) -> dict[str, DataFrame]:
     if isinstance(spec.transform, Sql):
-        return run_statements(spec, records)
+        return run_statements(spec, records, numbered=numbered)
     function = spec.load_transform()
     assert function is not None
     try:
@@ -133,53 +134,12 @@ def _mask_reasons(letters: DataFrame) -> DataFrame:
     return letters.withColumn("error", masked(F.col("error").cast("string")))
 
 
-def dead_letter_rows(
-    spec: Pipeline, observed: DataFrame, result: dict[str, DataFrame], errors: int
-) -> DataFrame | None:
-    """Return the dead letters from the decoder and the transform, or None if there can be none."""
-    frames: list[DataFrame] = []
-    if errors:
-        bad = observed.where(F.col("_error").isNotNull())
-        frames.append(bad.select("_partition", "_offset", "_record", F.col("_error").alias("error")))
-    if DEAD_LETTERS in result:
-        frames.append(result[DEAD_LETTERS])
-    if not frames:
-        return None
-    letters = [rows_of(spec, sink_of(spec, DEAD_LETTERS), letters_of(spec, frame)) for frame in frames]
-    return reduce(DataFrame.unionByName, letters)
+def dead_letter_rows(spec: Pipeline, decoded: DataFrame, result: dict[str, DataFrame]) -> DataFrame:
+    """Return the dead letters from the decoder and the transform."""
+    bad = decoded.where(F.col("_error").isNotNull())
+    letters = _letter_rows(spec, bad.select("_partition", "_offset", "_record", F.col("_error").alias("error")))
+    return letters.unionByName(_letter_rows(spec, result[DEAD_LETTERS])) if DEAD_LETTERS in result else letters
 
 
-@contextmanager
-def _cached(decoded: DataFrame) -> Iterator[DataFrame]:
-    """Cache the records, so that only the first pass reads Kafka and decodes."""
-    persisted = decoded.persist()
-    try:
-        yield persisted
-    finally:
-        with suppress(PySparkException):  # A lost session has no cache, and raises its own error elsewhere.
-            persisted.unpersist()
-
-
-def _aggregates() -> list[Column]:
-    """Collect the tasks' own tallies, because Spark evaluates every observed aggregate for every row."""
-    # A string, which every kind of session converts for Python. The tallies are JSON without line breaks.
-    return [F.concat_ws("\n", F.collect_list(TALLY)).alias("tallies")]
-
-
-def _is_consumed(observation: Observation) -> bool:
-    """Whether an action in the transform completed the observation. A classic session observes only the first."""
-    java = getattr(observation, "_jo", None)
-    return java is not None and java.future().isCompleted()
-
-
-def _collect_tally(observed: DataFrame, observation: Observation | None) -> Tally:
-    """Return the tally observed while writing, or compute it in another pass."""
-    try:
-        metrics = observation.get if observation is not None else {}
-    except Py4JError:
-        # A classic session raises where Spark Connect returns an empty observation.
-        metrics = {}
-    if not metrics:
-        # A transform that drops everything may let Spark drop the read as well.
-        metrics = observed.agg(*_aggregates()).collect()[0].asDict()
-    return total((metrics["tallies"] or "").splitlines())
+def _letter_rows(spec: Pipeline, rejected: DataFrame) -> DataFrame:
+    return rows_of(spec, sink_of(spec, DEAD_LETTERS), letters_of(spec, rejected))

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from ratchet.errors import IncompleteRead, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row, needs_whole_key
@@ -73,6 +74,8 @@ class Intake:
     with_schemas: SliceWork | None = None
     """The slice, if it has kept registry schemas."""
     sink_starts: SinkOffsets = field(default_factory=dict)
+    offsets: tuple[int, ...] | None = None
+    """If set, only records with one of these offsets are decoded, in any partition."""
 
     @classmethod
     def of(
@@ -185,7 +188,11 @@ class Intake:
 
     def opened(self, inputs: Iterator[pa.RecordBatch], tally: Tally, writer: Writer | None = None) -> Iterator[Opened]:
         """Yield a task's decoded rows and dead letters in batches, and count them in `tally`."""
-        for piece in self.decode(self.keeping(inputs, tally, writer), tally):
+        batches = self.keeping(inputs, tally, writer)
+        if self.offsets is not None:
+            wanted = pa.array(self.offsets, pa.int64())
+            batches = filter(len, (batch.filter(pc.is_in(batch["_offset"], wanted)) for batch in batches))
+        for piece in self.decode(batches, tally):
             tally.add_event_times(piece, self.event_column)
             opened = reject_late(piece, self.cutoff)
             tally.add_period_times(opened, self.close)

@@ -1,15 +1,17 @@
-"""Row checks on the DataFrame path, where each sink's rows come from a separate job."""
+"""Row checks on the DataFrame path, where a record's rows for different sinks are in different tasks."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pyarrow as pa
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from ratchet.sinks.lookup import sink_of, sinks_of
+from ratchet.spark.decode import decode
+from ratchet.spark.intake import Intake
 from ratchet.spark.result import letters_of, rows_of
 from ratchet.spark.statements import sql_errors
 from ratchet.spark.version_check import checked
@@ -42,7 +44,7 @@ class Inspection:
 
 
 def screened(
-    spec: Pipeline, screen: Screen, decoded: DataFrame, outputs: Mapping[str, DataFrame]
+    spec: Pipeline, screen: Screen, source: DataFrame, intake: Intake, outputs: Mapping[str, DataFrame]
 ) -> dict[str, DataFrame]:
     """Remove every row of each bad record from the outputs, and add one dead letter for the record.
 
@@ -56,11 +58,24 @@ def screened(
         with sql_errors(spec, sink.name):
             reports = outputs[sink.name].mapInArrow(checked(Inspection(screen, sink.name)), _FINDINGS)
             findings += map(Finding._make, reports.collect())
+    return reject(spec, screen, source, intake, outputs, findings)
+
+
+def reject(
+    spec: Pipeline,
+    screen: Screen,
+    source: DataFrame,
+    intake: Intake,
+    outputs: Mapping[str, DataFrame],
+    findings: list[Finding],
+) -> dict[str, DataFrame]:
+    """Like `screened`, for known findings. The bad records are read again for their bytes."""
     errors = screen.decide(findings)
     if not errors:
         return dict(outputs)
     partitions, offsets = zip(*errors, strict=True)
     columns = [pa.array(partitions, pa.int32()), pa.array(offsets, pa.int64()), pa.array(errors.values(), pa.string())]
+    decoded = decode(source, replace(intake, offsets=offsets, replay=None), spec)
     # A broadcast join keeps the rows in their tasks and in their order.
     bad = F.broadcast(decoded.sparkSession.createDataFrame(pa.table(columns, [*_POSITION, "error"])))
     result = {name: rows.join(bad, _POSITION, "left_anti").select(rows.columns) for name, rows in outputs.items()}

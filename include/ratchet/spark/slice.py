@@ -17,10 +17,9 @@ from ratchet.errors import IncompleteRead, RatchetError, RecordsLost, TopicChang
 from ratchet.formats.missing import nearest
 from ratchet.ledger import iam
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.manifest import Manifest
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote
-from ratchet.logs import get_logger
+from ratchet.logs import get_logger, progress_step
 from ratchet.protocol import direct, event_times
 from ratchet.protocol.eligibility import retention_advice
 from ratchet.protocol.mirrors import with_sightings
@@ -36,10 +35,9 @@ from ratchet.source.letters import letters_of
 from ratchet.source.offsets import KnownLogs
 from ratchet.spark import frame_lane, worker_lane
 from ratchet.spark.cores import cores_of
-from ratchet.spark.decode import decode
+from ratchet.spark.decode import decode, valid_rows
 from ratchet.spark.failure import explained
 from ratchet.spark.intake import Intake, parts_of, spark_source_reason
-from ratchet.spark.keeping import keep
 from ratchet.spark.losses import report
 from ratchet.spark.losses.preview import tally_of
 from ratchet.spark.reader import read
@@ -60,6 +58,15 @@ from ratchet.values.endpoint import Endpoint
 
 NOTHING = SinkVote((), 0, 0)
 _PLACE = [column.name for column in POSITION]
+_STEPS = {
+    "start": "checking the topic",
+    "work": "reading, transforming and writing",
+    "transform": "calling the transform",
+    "decode": "reading and decoding",
+    "write": "transforming and writing",
+    "screen": "writing again without the bad rows",
+    "check": "checking the topic",
+}
 
 
 def run_slice(
@@ -73,8 +80,7 @@ def run_slice(
     """Process one slice and return its vote, which the caller casts.
 
     1. Check that the topic is the planned one and still has the ranges; dead letters and kept records need no Kafka.
-    2. Read exactly the ranges, decode, transform and write, in the worker lane or in the DataFrame lane. The latter
-       keeps records in a job of its own, and then reads those.
+    2. Read exactly the ranges, decode, transform and write, in the worker lane or in the DataFrame lane.
     3. Check the positions reached.
     4. Check the topic again: what was read is what was planned only if it did not change meanwhile.
 
@@ -82,7 +88,7 @@ def run_slice(
     LedgerUnreachable, and Refused with the transform's own reason; then nothing is voted.
     """
     ledger_url, work = iam.renewed(ledger_url), replace(work, ledger_url=iam.renewed(work.ledger_url))
-    clock, reading = _Clock(), work
+    clock, warnings = _Clock(), ()
     with _kafka([work], servers, clients) as client:
         # Step 1
         # Step 4 decides. This look only saves a futile job, which for a small replay costs little more than the look.
@@ -101,21 +107,15 @@ def run_slice(
             if _is_to_be_read(work):
                 stagings = _stagings(spec, ledger_url, servers)
                 into = Into(ledger_url, work.token, work.ranges, work.relations, work.source, spec.private, stagings)
-                if work.keeps and kind_of(spec).only_spark:
-                    with clock.step("keep"):
-                        tally = keep(spec, *_intake(spark, spec, work, servers), into)
-                        _reached(spec, work, tally, client, servers)
-                    reading = replace(work, kept=Manifest(spec.name, work.token.txid, tally.kept), keeps=False)
-                votes, tally = _run(spark, spec, reading, into, servers, clock)
+                votes, tally, warnings = _run(spark, spec, work, into, servers, clock)
             is_measured = spec.adapts_sizes and sum(map(len, work.ranges)) >= MEASURE_FROM
             cores = cores_of(spark) if is_measured else None
         with clock.step("check"):
             # Step 3
-            reached = _reached(spec, reading, tally, client, servers)
+            reached = _reached(spec, work, tally, client, servers)
             # Step 4
             kept_tombstones = _check_topic(spec, work, client)
     report.check(work, tally.losses, tally.drift)
-    kept = reading.kept.contents if reading.kept else tally.kept
     return Vote(
         records=sum(tally.records.values()),
         ranges=work.ranges,
@@ -134,8 +134,9 @@ def run_slice(
         event_times=event_times.vote_of(spec.event_column, tally.event_spans, spec.close, tally.period_spans),
         drift=tally.stored_drift,
         sightings=tally.stored_sightings if with_sightings(spec) else (),
-        kept=kept if work.keeps else None,
+        kept=tally.kept if work.keeps else None,
         schemas=tally.schemas,
+        warnings=warnings,
     )
 
 
@@ -258,14 +259,15 @@ def _stagings(spec: Pipeline, ledger_url: str, servers: Servers) -> dict[str, St
 
 def _run(
     spark: SparkSession, spec: Pipeline, work: SliceWork, into: Into, servers: Servers, clock: _Clock
-) -> tuple[dict[str, SinkVote], Tally]:
+) -> tuple[dict[str, SinkVote], Tally, tuple[str, ...]]:
     """The slice through the lane of its transform."""
     intake, given = _intake(spark, spec, work, servers, into.ledger_url)
     screen = Screen(spec, work.limits, work.topics, work.ledger_url)
     if kind_of(spec).only_spark:
         return frame_lane.run(given, spec, intake, work, into, screen, clock.step)
     with clock.step("work"):
-        return worker_lane.run(given, worker_lane.WriteTask(spec, spec.job_hash, intake, into, work.txn_time, screen))
+        task = worker_lane.WriteTask(spec, spec.job_hash, intake, into, work.txn_time, screen)
+        return *worker_lane.run(given, task), ()
 
 
 def _given(
@@ -280,11 +282,10 @@ def _given(
             for sink in sinks_of(spec)
         }
     decoded = decode(given, intake, spec)
-    result = frame_lane.transform_decoded(spec, work.txn_time, decoded)
+    result = frame_lane.apply_transform(spec, work.txn_time, valid_rows(decoded))
     rows = {sink.name: rows_of(spec, sink, result[sink.name]) for sink in sinks_of(spec)[:-1]}
-    dead = frame_lane.dead_letter_rows(spec, decoded, result, errors=1)
-    outputs = rows if dead is None else {**rows, DEAD_LETTERS: dead}
-    return screened(spec, Screen(spec, work.limits, work.topics, work.ledger_url), decoded, outputs)
+    rows[DEAD_LETTERS] = frame_lane.dead_letter_rows(spec, decoded, result)
+    return screened(spec, Screen(spec, work.limits, work.topics, work.ledger_url), given, intake, rows)
 
 
 def _intake(
@@ -320,7 +321,8 @@ class _Clock:
     @contextmanager
     def step(self, name: str) -> Iterator[None]:
         started = time.monotonic()
-        yield
+        with progress_step(_STEPS[name]):
+            yield
         self.seconds[name] = round(time.monotonic() - started, 3)
 
 

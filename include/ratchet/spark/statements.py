@@ -31,16 +31,31 @@ _TAIL = re.compile(r" SQLSTATE: \w+|\n== SQL|; line \d+ pos \d+")
 _AGGREGATES = ("MISSING_GROUP_BY", "MISSING_AGGREGATION", "UNSUPPORTED_GROUPING_EXPRESSION")
 
 
-def run_statements(spec: Pipeline, records: DataFrame) -> dict[str, DataFrame]:
+def run_statements(spec: Pipeline, records: DataFrame, *, numbered: bool = True) -> dict[str, DataFrame]:
     """Return each statement's result by sink, with the hidden position columns.
 
     Spark analyzes the statements but reads nothing yet. Raises TransformError for an invalid statement.
+    Without `numbered`, the caller applies `Numbering` where `needs_numbering` says so.
     """
     assert isinstance(spec.transform, Sql)
     return {
-        name: _apply_statement(spec, name, statement_of(text), records)
+        name: _apply_statement(spec, name, statement_of(text), records, numbered)
         for name, text in spec.transform.statements.items()
     }
+
+
+def needs_numbering(spec: Pipeline, name: str) -> bool:
+    """Return whether a sink's statement generates rows without setting `_n`."""
+    if not isinstance(spec.transform, Sql) or name == DEAD_LETTERS:
+        return False
+    statement = statement_of(spec.transform.statements[name])
+    return statement.makes_rows and "_n" not in statement.made
+
+
+def is_statement_error(spec: Pipeline, error: PySparkException) -> bool:
+    is_sql_error = isinstance(error, AnalysisException) or _ERROR_LOCATION.search(str(error)) is not None
+    has_other_cause = isinstance(error, PythonException) or is_of_the_engine(error)
+    return isinstance(spec.transform, Sql) and is_sql_error and not has_other_cause
 
 
 @contextmanager
@@ -49,11 +64,9 @@ def sql_errors(spec: Pipeline, name: str) -> Iterator[None]:
     try:
         yield
     except PySparkException as error:
-        location = _ERROR_LOCATION.search(str(error))
-        is_sql_error = isinstance(error, AnalysisException) or location is not None
-        has_other_cause = isinstance(error, PythonException) or is_of_the_engine(error)
-        if not isinstance(spec.transform, Sql) or has_other_cause or not is_sql_error:
+        if not is_statement_error(spec, error):
             raise
+        location = _ERROR_LOCATION.search(str(error))
         message, *_ = _TAIL.split(said(error, spec.private), maxsplit=1)
         message = message.strip().rstrip(".")
         is_aggregate = (error.getCondition() or "").startswith(_AGGREGATES)
@@ -62,7 +75,7 @@ def sql_errors(spec: Pipeline, name: str) -> Iterator[None]:
         raise failure from (None if spec.private else error)
 
 
-def _apply_statement(spec: Pipeline, name: str, statement: Statement, records: DataFrame) -> DataFrame:
+def _apply_statement(spec: Pipeline, name: str, statement: Statement, records: DataFrame, numbered: bool) -> DataFrame:
     hidden = [c for c in ("_partition", "_offset", "_n", "_deleted", "_record") if c in records.columns]
     with sql_errors(spec, name):
         frame = records.alias(statement.alias)
@@ -89,7 +102,7 @@ def _apply_statement(spec: Pipeline, name: str, statement: Statement, records: D
     overridden = [F.col(each) for each in sorted(statement.made)]
     position = [F.col(_POSITION)[each].alias(each) for each in hidden if each not in statement.made]
     rows = frame.select(*picked, *overridden, *position)
-    if statement.makes_rows and "_n" not in statement.made:
+    if numbered and needs_numbering(spec, name):
         return rows.mapInArrow(checked(Numbering(spec.private)), rows.schema)
     return rows
 

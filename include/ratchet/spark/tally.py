@@ -37,11 +37,11 @@ class Tally:
     """The numbers of the parts that were read to their ends."""
     passed: dict[int, int] = field(default_factory=dict[int, int])
     """The offset after each partition's last record. Spark's Kafka source reports no position of its own."""
-    errors: int = 0
-    good: int = 0
     found: set[str] = field(default_factory=set[str])
     beside: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
     cut: int = 0
+    row_bytes: int = 0
+    """The highest mean size of a batch's decoded rows. Only the DataFrame path measures it."""
     micros: tuple[int, ...] = ()
     """The minimum and maximum Kafka timestamp in microseconds, or nothing if there were no records."""
     event_spans: Spans = ()
@@ -91,9 +91,7 @@ class Tally:
             self.passed[partition] = max(self.passed.get(partition, 0), pc.max(offsets).as_py() + 1)
 
     def opened(self, batch: Opened) -> None:
-        """Count a decoded batch's rows, dead letters and truncated timestamps, and record its fields."""
-        self.errors += batch.dead.num_rows
-        self.good += batch.rows.num_rows
+        """Count a decoded batch's truncated timestamps, and record its fields."""
         self.cut += batch.cut
         self.found |= batch.found
         self._add_siblings(batch.beside)
@@ -139,11 +137,10 @@ class Tally:
             total.parts |= set(report["parts"])
             total.kept += Contents.from_json(report["kept"])
             total.schemas |= additions(total.schemas, report["schemas"])
-            total.errors += report["errors"]
-            total.good += report["good"]
             total._include(report["micros"])
             total.event_spans = merged([*total.event_spans, *report["event_spans"]])
             total.period_spans = merged([*total.period_spans, *report["period_spans"]])
+            total.row_bytes = max(total.row_bytes, report["row_bytes"])
             total.cut += report["cut"]
             total.found |= set(report["found"])
             total._add_siblings(report["beside"])

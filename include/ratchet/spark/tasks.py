@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.types import LongType, StructField, StructType
 
@@ -27,6 +29,11 @@ def part_numbers(spark: SparkSession, parts: int) -> DataFrame:
 
 def is_connect(spark: SparkSession) -> bool:
     return getattr(spark, "session_id", None) is not None
+
+
+def collect(job: DataFrame) -> list[Any]:
+    """Run a job and return its rows. With Spark Connect, `collect` takes another round trip to read a setting."""
+    return job.toArrow().to_pylist() if is_connect(job.sparkSession) else job.collect()
 
 
 def _fixed_cores(spark: SparkSession) -> int | None:

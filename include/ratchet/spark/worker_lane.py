@@ -21,7 +21,7 @@ from ratchet.sinks.writer import Into, Writer, Written, vote_for
 from ratchet.spark.data_types import data_type
 from ratchet.spark.intake import Intake
 from ratchet.spark.tally import Tally
-from ratchet.spark.tasks import is_connect
+from ratchet.spark.tasks import collect
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -127,9 +127,7 @@ def rows_of(source: DataFrame, task: SinkRowsTask) -> DataFrame:
 
 def run(source: DataFrame, task: WriteTask) -> tuple[dict[str, SinkVote], Tally]:
     """Run the job over part numbers or records. The votes name only the writers of attempts that Spark accepted."""
-    job = source.mapInArrow(checked(task, task.spec), _REPORT)
-    # With Spark Connect, `collect` takes another round trip to read a setting.
-    reports = job.toArrow().to_pylist() if is_connect(job.sparkSession) else job.collect()
+    reports = collect(source.mapInArrow(checked(task, task.spec), _REPORT))
     if printed := "".join(r["printed"] for r in reports).rstrip():
         get_logger().info(f"The transform printed:\n{shortened(printed)}")
     writes = [json.loads(r["written"]) for r in reports]

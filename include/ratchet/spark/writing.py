@@ -2,34 +2,42 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterator
-from dataclasses import dataclass
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import astuple, dataclass
+from functools import reduce
 
 import pyarrow as pa
 from pyspark import TaskContext
 from pyspark.sql import DataFrame
+from pyspark.sql.types import StringType, StructField, StructType
 
-from ratchet.ledger.work import OffsetRange, SinkVote, Tag
+from ratchet.ledger.work import OffsetRange, Tag
 from ratchet.sinks.binary import COPY_ENDS, encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
 from ratchet.sinks.forms import canonicalize
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import ALL
-from ratchet.sinks.writer import Into, Writer, Written, check_own, vote_for
+from ratchet.sinks.writer import Into, Writer, Written, check_own
+from ratchet.source.coalescing import coalesce
+from ratchet.spark.numbering import Numbering
+from ratchet.spark.tasks import collect
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
-from ratchet.transforms.screen import Screen
+from ratchet.transforms.screen import Finding, Screen
 
 PART_BYTES = 2**20
 """So much is sent to the driver at once, or one row where that is more."""
 
-_REPORT = "writer bigint, rows bigint, checksum string, manifest string, empty_ids bigint"
-_CHECK_FAILED = -1
+_REPORT = StructType([StructField("report", StringType())])
 
 
 class CheckFailed(Exception):
     """A row failed a check, so the slice must be screened and written again."""
+
+    def __init__(self, sink: str, findings: list[Finding]):
+        super().__init__(f"sink {sink!r} got a bad row that an earlier pass did not. Is the transform deterministic?")
+        self.findings = findings
 
 
 @dataclass(frozen=True)
@@ -39,6 +47,7 @@ class Writing:
     sink: Sink
     into: Into
     screen: Screen | None = None
+    numbers_rows: bool = False
 
     @property
     def private(self) -> bool:
@@ -49,40 +58,40 @@ class Writing:
         """Write the batches as a writer of this attempt's own, and report it in one row; no rows, no report."""
         task = TaskContext.get()
         assert task is not None
-        tag = Tag(task.partitionId(), task.taskAttemptId())
+        tag, findings = Tag(task.partitionId(), task.taskAttemptId()), []
+        inspected = self._inspected(batches)
         try:
             with Writer(self.into, tag, (self.sink,)) as writer:
-                for batch in batches:
-                    rows = pa.Table.from_batches([batch])
-                    if self.screen:
-                        rows, findings = self.screen.inspect(self.sink.name, rows)
-                        if findings:
-                            raise CheckFailed
+                for rows, findings in inspected:
+                    if findings:
+                        raise CheckFailed(self.sink.name, findings)
                     writer.write(self.sink, rows, normalized=self.screen is not None)
                 done = writer.finish()[self.sink.name]
         except CheckFailed:
-            # The writer has rolled back. Spark still has to count the remaining records.
-            deque(batches, maxlen=0)
-            done = Written(rows=_CHECK_FAILED)
-        if done.rows:
-            cells = [[done.writer], [done.rows], [str(done.checksum)], [done.manifest], [done.empty_ids]]
-            kinds = [pa.int64(), pa.int64(), pa.string(), pa.string(), pa.int64()]
-            arrays = [pa.array(cell, kind) for cell, kind in zip(cells, kinds, strict=True)]
-            yield pa.record_batch(arrays, ["writer", "rows", "checksum", "manifest", "empty_ids"])
+            # The writer has rolled back. The next pass needs the remaining findings too.
+            done, findings = Written(), [*{*findings, *(each for _, more in inspected for each in more)}]
+        if done.rows or findings:
+            yield pa.record_batch({"report": [json.dumps([self.sink.name, astuple(done), findings])]})
+
+    def _inspected(self, batches: Iterator[pa.RecordBatch]) -> Iterator[tuple[pa.Table, list[Finding]]]:
+        batches = coalesce(batches)
+        for batch in Numbering(self.private)(batches) if self.numbers_rows else batches:
+            rows = pa.Table.from_batches([batch])
+            yield self.screen.inspect(self.sink.name, rows) if self.screen else (rows, [])
 
 
-def write(rows: DataFrame, sink: Sink, into: Into, screen: Screen | None = None) -> SinkVote:
-    """Write rows; the vote names only the writers of attempts that Spark accepted.
+def write(outputs: Sequence[tuple[DataFrame, Writing]]) -> dict[str, list[Written]]:
+    """Write all outputs in one job, and return by sink only the writers of attempts that Spark accepted.
 
     A task that Spark runs twice writes its rows twice, as two writers; the driver hears of one.
-    Raises CheckFailed if `screen` finds a bad row.
+    Raises CheckFailed, with the findings of all sinks, if a `screen` finds a bad row.
     """
-    reports = rows.mapInArrow(checked(Writing(sink, into, screen)), _REPORT).collect()
-    if any(r.rows == _CHECK_FAILED for r in reports):
-        raise CheckFailed(
-            f"sink {sink.name!r} got a bad row that an earlier pass did not. Is the transform deterministic?"
-        )
-    return vote_for(Written(r.writer, r.rows, int(r.checksum), r.manifest, r.empty_ids) for r in reports)
+    job = reduce(lambda a, b: a.union(b), (rows.mapInArrow(checked(task), _REPORT) for rows, task in outputs))
+    reports = [json.loads(row["report"]) for row in collect(job)]
+    if failed := [name for name, _, findings in reports if findings]:
+        raise CheckFailed(failed[0], [Finding(*each) for *_, findings in reports for each in findings])
+    names = [task.sink.name for _, task in outputs]
+    return {name: [Written(*written) for sink, written, _ in reports if sink == name] for name in names}
 
 
 @dataclass(frozen=True)

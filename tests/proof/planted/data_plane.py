@@ -105,17 +105,16 @@ PLANTS = [
     plant(
         "the driver names every writer that it finds, not those of attempts that Spark accepted",
         "spark/writing.py",
-        "    reports = rows.mapInArrow(checked(Writing(sink, into, screen)), _REPORT).collect()\n",
+        "    names = [task.sink.name for _, task in outputs]\n",
         """\
-    reports = rows.mapInArrow(checked(Writing(sink, into, screen)), _REPORT).collect()
+    names, into = [task.sink.name for _, task in outputs], outputs[0][1].into
     import psycopg
-    from pyspark.sql import Row
     with psycopg.connect(into.ledger_url) as conn:
         found = conn.execute(
-            "select writer, rows from ratchet.writers where sink = %s and slice = %s and try_number = %s",
-            [sink.name, into.token.slice, into.token.try_number],
+            "select sink, writer, rows from ratchet.writers where slice = %s and try_number = %s",
+            [into.token.slice, into.token.try_number],
         ).fetchall()
-    reports = [Row(writer=w, rows=n, checksum="0", manifest=None, empty_ids=0) for w, n in found]
+    reports = [(sink, (w, n), []) for sink, w, n in found]
 """,
         layers=SPARK,
     ),

@@ -185,7 +185,7 @@ _WRAPPED: dict[str, Callable[[ModuleType], None]] = {
     "ratchet.airflow.commit_listener": _waitings,
     "ratchet.spark.decode": lambda module: _releases(module.Decoding),
     "ratchet.spark.writing": lambda module: _writings(module.Writing),
-    "ratchet.spark.keeping": lambda module: _writings(module.KeepTask),
+    "ratchet.spark.record_cache": lambda module: _writings(module.ReadTask),
     "ratchet.spark.worker_lane": _worker_lanes,
     "ratchet.protocol.process": lambda module: wrap(module, "process_slice", lambda *_: "the job"),
     "ratchet.destinations.delta_lake.client": _lakes,

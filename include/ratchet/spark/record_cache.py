@@ -1,0 +1,118 @@
+"""The first job of the DataFrame path, which reads a slice once and leaves its decoded rows in Spark's cache.
+
+The job also stores the kept records and the decoder's dead letters. If Spark computes a partition again, its writers
+are orphans like those of any repeated task.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import astuple, dataclass
+
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyspark import TaskContext
+from pyspark.errors import PySparkException
+from pyspark.sql import DataFrame
+from pyspark.sql import functions as F
+from pyspark.sql.types import StringType, StructType
+
+from ratchet.formats.envelope import RECORD
+from ratchet.ledger.work import Tag
+from ratchet.sinks.lookup import sink_of
+from ratchet.sinks.port import Sink
+from ratchet.sinks.writer import Into, Writer, Written
+from ratchet.spark.decode import frame_schema, good_fields
+from ratchet.spark.intake import Intake
+from ratchet.spark.tally import Tally
+from ratchet.spark.tasks import collect
+from ratchet.spark.version_check import checked
+from ratchet.spark.withholding import withholding
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.transforms.result import ESCAPED_NUL, GIVEN_UP
+from ratchet.transforms.tables import letters
+
+_REPORT = "_tally"
+"""The column that is set only in the extra row that ends a task's output."""
+RECORD_GUARD = "ratchet did not cache _record"
+"""The error of a job that reads an omitted `_record`. An optimized plan has this text only if it reads the column."""
+_OMIT_RECORD = "ratchet-omit-record"
+"""A job tag, because the plan must not change once the transform has been called on it."""
+
+
+@dataclass(frozen=True)
+class ReadTask:
+    intake: Intake
+    into: Into
+    dead_letters: Sink
+
+    @property
+    def private(self) -> bool:
+        return self.intake.private
+
+    @withholding
+    def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        """Yield the valid rows, and then a row with the tally and the writer of the dead letters."""
+        task, tally = TaskContext.get(), Tally()
+        assert task is not None
+        omits_record = _OMIT_RECORD in (task.getLocalProperty("spark.job.tags") or "")
+        with Writer(self.into, Tag(task.partitionId(), task.taskAttemptId()), [self.dead_letters]) as writer:
+            for opened in self.intake.opened(batches, tally, writer):
+                if opened.dead.num_rows:
+                    writer.write(self.dead_letters, self._letters(opened.dead))
+                if count := opened.rows.num_rows:
+                    tally.row_bytes = max(tally.row_bytes, opened.rows.nbytes // count)
+                    columns = dict(zip(opened.rows.schema.names, opened.rows.columns, strict=True))
+                    if omits_record:
+                        columns["_record"] = pa.nulls(count, RECORD)
+                    yield pa.record_batch(columns | {_REPORT: pa.nulls(count, pa.string())})
+            written = writer.finish()[DEAD_LETTERS]
+        nulls = {name: pa.nulls(1, kind) for name, kind in frame_schema(self.intake.topic).items() if name != "_error"}
+        yield pa.record_batch(nulls | {_REPORT: pa.array([json.dumps([tally.to_json(), astuple(written)])])})
+
+    def _letters(self, dead: pa.RecordBatch) -> pa.Table:
+        """Give the reasons the form that `letters_of` gives them, which a recomputation compares."""
+        table = letters(dead)
+        errors = pa.repeat(GIVEN_UP, len(table)) if self.private else pc.replace_substring(table["error"], *ESCAPED_NUL)
+        return table.set_column(table.schema.get_field_index("error"), "error", errors)
+
+
+@dataclass(frozen=True)
+class RecordCache:
+    decoded: DataFrame
+
+    @property
+    def rows(self) -> DataFrame:
+        guarded = F.coalesce("_record", F.raise_error(RECORD_GUARD))
+        return self.decoded.where(F.col(_REPORT).isNull()).drop(_REPORT).withColumn("_record", guarded)
+
+    def fill(self, *, omit_record: bool) -> tuple[Tally, list[Written]]:
+        """Run the job, and return its tally and the writers of its dead letters.
+
+        `_record` has the raw bytes, and is usually larger than all other columns together. Spark cannot prune it.
+        """
+        spark = self.decoded.sparkSession
+        if omit_record:
+            spark.addTag(_OMIT_RECORD)
+        try:
+            rows = collect(self.decoded.select(_REPORT).where(F.col(_REPORT).isNotNull()))
+        finally:
+            if omit_record:
+                spark.removeTag(_OMIT_RECORD)
+        reports = [json.loads(row[_REPORT]) for row in rows]
+        writers = [Written(*written) for _, written in reports]
+        return Tally.sum(tally for tally, _ in reports), [each for each in writers if each.rows]
+
+
+@contextmanager
+def record_cache(source: DataFrame, spec: Pipeline, intake: Intake, into: Into) -> Iterator[RecordCache]:
+    """Declare the cache without filling it, and release it after the block."""
+    task = checked(ReadTask(intake, into, sink_of(spec, DEAD_LETTERS)), spec)
+    decoded = source.mapInArrow(task, StructType(good_fields(intake.topic)).add(_REPORT, StringType())).persist()
+    try:
+        yield RecordCache(decoded)
+    finally:
+        with suppress(PySparkException):  # A lost session has no cache, and raises its own error elsewhere.
+            decoded.unpersist()
