@@ -3,8 +3,14 @@
 import pytest
 from pyspark.sql import Window
 from pyspark.sql import functions as F
+from structlog.testing import capture_logs
 
+from ratchet.airflow.summary import fit_note
+from ratchet.operate.runs.outcome import transform_warnings
 from ratchet.spark.query_plan import QueryPlan
+
+from .rig import SINK, numbered, spec_of
+from .test_kept_records import query, run
 
 POSITION = ["_partition", "_offset"]
 
@@ -13,9 +19,9 @@ def ranked(df, partition, order):
     return df.withColumn("rank", F.row_number().over(Window.partitionBy(*partition).orderBy(*order)))
 
 
-def sql(df, query):
+def sql(df, statement):
     df.createOrReplaceTempView("t")
-    return df.sparkSession.sql(query)
+    return df.sparkSession.sql(statement)
 
 
 def now(value):
@@ -60,3 +66,22 @@ def test_warning_names_the_alternative(session, case):
     plan = QueryPlan.of([records, transform(records, reference)])
     assert plan.analyzed
     assert [expected and expected in warning for warning in plan.warnings] == ([True] if expected else [])
+
+
+def careless(df):
+    rows = ranked(df.dropDuplicates(["a"]).limit(9), ["a"], ["b"]).join(df.groupBy("a").count(), "a")
+    return {SINK: rows.withColumn("b", F.concat_ws(" ", F.current_timestamp(), F.rand()))}
+
+
+def test_run_commits_and_reports_the_warnings(rig):
+    topic = rig.topic()
+    rig.send(topic, *numbered([1, 1, 2]))
+    with capture_logs() as logs:
+        run(rig, spec_of(topic, careless))
+    assert query(rig, "select a from rows") == [(1,), (2,)]
+    with rig.ledger.begin() as conn:
+        warnings = transform_warnings(conn, "p", 1, 0)
+    assert len(warnings) == 6
+    assert all(any(warning in entry["event"] for entry in logs) for warning in warnings)
+    note = fit_note("Backfill: complete.", " ".join(warnings))
+    assert note.startswith(f"Backfill: complete. {warnings[0]}") and len(note) <= 900

@@ -119,6 +119,24 @@ def test_preview(project, loaded, spark_connect, code, spec):
     assert [row["a"] for row in json.loads(output)["sinks"][SINK]] == [64, 128]
 
 
+EVERYDAY = """
+from pyspark.sql import functions as F
+from pyspark.sql.types import StringType
+
+text = F.udf(lambda a: {"a": a}, StringType())
+
+def transform(rows):
+    return {"rows": rows.dropDuplicates(["a"]).where(text("a") == "{a=1}")}
+"""
+
+
+@pytest.mark.slow
+def test_preview_warns_and_keeps_pickled_results(project, loaded, spark_connect):
+    command = sys.executable, "-m", "ratchet", "preview", "p", "--partition=0", "--offset=0"
+    output = project(EVERYDAY, *command, RATCHET_SPARK=spark_connect.spark, **loaded)
+    assert "rows: 1 row" in output and "WARNING: The transform uses dropDuplicates" in output
+
+
 @pytest.mark.all
 def test_spark_submit(project, loaded, rig, tmp_path, monkeypatch):
     (tmp_path / "udf_jobs.py").write_text(WITH_COLUMN)

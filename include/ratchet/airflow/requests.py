@@ -130,7 +130,9 @@ def conclude(context: Any, ledger: Ledger, spec: Pipeline, request: Request, fai
     """Report the request's outcome, and fail the run unless all of it is committed and delivered."""
     run = run_of(context)
     outcome = finish(ledger, spec, run, request, failure)
-    summarize(context, ledger, spec, outcome.lines)
+    with ledger.begin() as conn:
+        commit = max(own_commits(conn, request), default=None)
+    summarize(context, ledger, spec, outcome.lines, commit)
     halted.notify(ledger, spec, run.run_id)
     if not outcome.succeeded:
         raise AirflowFailException(" ".join(outcome.lines[:2]))

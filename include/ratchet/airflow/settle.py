@@ -67,7 +67,8 @@ class SettleOperator(PipelineOperator):
                     lines = describe_failure(ledger, row, reason) if reason else []
                     lines += [noted] if noted and row.state == State.COMMITTED else []
                     lines += describe_commit(ledger, spec, row)
-                    summarize(context, ledger, spec, lines)
+                    commit = (row.txid, row.revision) if row.state == State.COMMITTED else None
+                    summarize(context, ledger, spec, lines, commit)
                     if reason is None:
                         start_another(context, ledger, spec, partial(offsets_of, spec), claim.txid)
             if reason is not None:

@@ -123,6 +123,7 @@ def _format_preview(result: Preview, max_lines: int) -> Iterator[Text | Table]:
         yield table
         if omitted := len(rows) - table.row_count:
             yield Text(f"… and {counted(omitted, 'more row')}, which --json shows")
+    yield from (Text(f"WARNING: {warning}", style="yellow") for warning in result.warnings)
 
 
 def _table(title: str, rows: Sequence[Mapping[str, Any]]) -> Table:

@@ -61,7 +61,7 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
         # `absent` covers the vanished fields, unless the pipeline has routes.
         absent = [f"{each}. {rename_advice(each.field)}" for each in vote.absent or ()]
         messages += absent or [message for drift in reports for message in drift.describe_vanished()]
-    for message in messages:
+    for message in (*messages, *vote.warnings):
         get_logger().warning(f"{work.token}: {message}")
     for name, written in vote.sinks.items():
         if written.empty_ids:

@@ -412,7 +412,8 @@ def _write_vote(conn: Connection, row: Transaction, token: SliceToken, vote: Vot
         raise Fenced(f"{token.pipeline}: {token}: a newer attempt has taken over the slice")
     sinks = {name: {"rows": s.rows, "checksum": str(s.checksum)} for name, s in vote.sinks.items()}
     said = {"slice": token.slice, "try": token.try_number, "records": vote.records, "sinks": sinks}
-    history.record(conn, row, who=vote.application_id, move="vote", detail=said)
+    warnings = {"warnings": list(vote.warnings)} if vote.warnings else {}
+    history.record(conn, row, who=vote.application_id, move="vote", detail=said | warnings)
 
 
 @Prebuilt

@@ -34,6 +34,10 @@ SETTINGS = {
     # Sums that overflow and casts that fail must raise, never wrap or become null.
     "spark.sql.ansi.enabled": "true",
     "spark.sql.execution.arrow.maxRecordsPerBatch": "20000",
+    # A slice's records are cached for seconds, and compressing them would double the cost.
+    "spark.sql.inMemoryColumnarStorage.compressed": "false",
+    # QueryPlan needs every expression of a wide row.
+    "spark.sql.debug.maxToStringFields": "10000",
 }
 
 Watch = Callable[[], AbstractContextManager[None]]
@@ -134,12 +138,12 @@ def prepared_session(
                 digests = [] if has_reloading_workers(registry) else [package.digest for package in packages]
                 preview_key = " ".join(["preview", *digests])
         is_own, is_large = needs_own_session(spec), plan_cache.would_fill(packages)
-        # Evicting plans from a shared session would disturb the other jobs in it.
-        evicts = is_large and (is_own or kind_of(spec).only_spark is not None)
+        # Evicting plans or changing batch limits in a shared session would disturb the other jobs in it.
+        is_lent = is_own or kind_of(spec).only_spark is not None
         if is_own:
             # This transform runs here, not in the workers.
             require_unchanged(spec.name, modules_for(spec))
-        if is_own or evicts:
+        if is_lent:
             opening = _lent_session(registry, url, spec.name, preview_key or spec.code_hash + version)
         else:
             key = preview_key or version or spec.worker_code_hash
@@ -153,7 +157,7 @@ def prepared_session(
             # A module that needs the session is imported here.
             kind_of(spec)
             yield session, watch
-            if evicts:
+            if is_lent and is_large:
                 plan_cache.evict(session)
 
 

@@ -39,6 +39,8 @@ class Preview:
     """Where it was computed."""
     sinks: Mapping[str, tuple[Mapping[str, Any], ...]]
     """{sink: rows}, in the order of the records."""
+    warnings: tuple[str, ...] = ()
+    """The operations of a DataFrame transform whose results depend on the batch or the attempt."""
 
 
 def preview(spec: Pipeline, work: SliceWork, servers: Servers, spark: SparkSession | None) -> Preview:
@@ -49,13 +51,13 @@ def preview(spec: Pipeline, work: SliceWork, servers: Servers, spark: SparkSessi
     if not any(map(len, work.ranges)):
         return Preview(spec.name, (), "nothing to read", {sink.name: () for sink in sinks_of(spec)})
     if spark is None:
-        tables, engine = _run_locally(spec, work, servers), "this process"
+        tables, warnings, engine = _run_locally(spec, work, servers), (), "this process"
     else:
-        tables, engine = slices.given(spark, spec, work, servers, MAX_CHECKED_ROWS), "Spark"
+        (tables, warnings), engine = slices.given(spark, spec, work, servers, MAX_CHECKED_ROWS), "Spark"
     with kept_out(spec.private):
         check_outputs(spec, tables, work.ranges)
     sinks = {sink.name: _rows(tables.get(sink.name), private=spec.private) for sink in sinks_of(spec)}
-    return Preview(spec.name, tuple(r.told for r in work.ranges), engine, sinks)
+    return Preview(spec.name, tuple(r.told for r in work.ranges), engine, sinks, warnings)
 
 
 def _run_locally(spec: Pipeline, work: SliceWork, servers: Servers) -> dict[str, pa.Table]:

@@ -40,6 +40,7 @@ from ratchet.spark.failure import explained
 from ratchet.spark.intake import Intake, parts_of, spark_source_reason
 from ratchet.spark.losses import report
 from ratchet.spark.losses.preview import tally_of
+from ratchet.spark.query_plan import QueryPlan
 from ratchet.spark.reader import read
 from ratchet.spark.result import rows_of
 from ratchet.spark.screening import screened
@@ -185,14 +186,17 @@ def encode(
                 take(sink, encoded(rows, sink, ranges, spec.private))
 
 
-def given(spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers, most: int) -> dict[str, pa.Table]:
-    """{sink: the first `most` rows that it is given of a slice}, for a person to look at. Nothing is written."""
+def given(
+    spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers, most: int
+) -> tuple[dict[str, pa.Table], tuple[str, ...]]:
+    """{sink: the first `most` rows that it is given of a slice}, and the plan's warnings. Nothing is written."""
     with _again(spark, spec, [work], servers) as found:
         tables: dict[str, pa.Table] = {}
         for name, rows in found.items():
             with sql_errors(spec, name):
                 tables[name] = rows.orderBy(*_PLACE).limit(most).toArrow()
-    return tables
+        warnings = QueryPlan.of(found.values()).warnings if kind_of(spec) is Kind.FRAMES else ()
+    return tables, warnings
 
 
 def _ranges(works: Sequence[SliceWork]) -> tuple[OffsetRange, ...]:

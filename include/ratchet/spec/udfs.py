@@ -11,7 +11,7 @@ import inspect
 import sys
 import traceback
 from collections.abc import Callable, Sequence
-from functools import cache, update_wrapper, wraps
+from functools import cache, partial, update_wrapper, wraps
 from importlib import import_module
 from importlib.abc import Loader
 from importlib.machinery import ModuleSpec, PathFinder
@@ -51,7 +51,15 @@ class DeferredUdf:
         return getattr(self._create(), name)
 
     def _create(self) -> Any:
-        udf = _ORIGINALS[self._decorator](self.func, *self._args, **self._options)
+        from pyspark.sql.utils import is_remote
+        from pyspark.util import PythonEvalType
+
+        create = partial(_ORIGINALS[self._decorator], self.func, *self._args, **self._options)
+        udf = create()
+        # A Connect job imports its module before it has a session, and PySpark then defaults to pickled values.
+        # Arrow converts some results differently, so a replay of unchanged code would change rows.
+        if is_remote() and udf.evalType == PythonEvalType.SQL_ARROW_BATCHED_UDF and not self._options.get("useArrow"):
+            udf = create(useArrow=False)
         return udf if self.deterministic else udf.asNondeterministic()
 
 

@@ -11,7 +11,7 @@ from ratchet.ledger import letters, requests
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import Request, among
 from ratchet.ledger.rows import Transaction
-from ratchet.ledger.schema import transactions
+from ratchet.ledger.schema import events, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Run, clause, counted
@@ -95,6 +95,14 @@ def describe_commit(ledger: Ledger, spec: Pipeline, row: Transaction) -> list[st
         count = letters.count(conn, spec.name, row.txid, "")
     records = counted(row.records or 0, "record")
     return [f"New dead letters: {count:,} from the {records} of transaction {row.txid}."] if count else []
+
+
+def transform_warnings(conn: Connection, pipeline: str, txid: int, revision: int) -> list[str]:
+    """Return the warnings of a transaction's latest vote. All of its slices run the same code."""
+    c = events.c
+    votes = select(c.detail).where(c.pipeline == pipeline, c.txid == txid, c.revision == revision, c.move == "vote")
+    detail = conn.scalar(votes.order_by(c.seq.desc()).limit(1))
+    return detail.get("warnings", []) if detail else []
 
 
 def describe_failure(ledger: Ledger, row: Transaction, reason: str) -> list[str]:
