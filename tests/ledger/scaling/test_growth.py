@@ -9,6 +9,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from ratchet import Append, Json, Pipeline, Topic
+from ratchet.testing import Sandbox
 from tests.ledger.scaling.plan_rows import counting_rows
 from tests.ledger.scaling.workloads import Workload, pipelines
 
@@ -70,3 +72,10 @@ def test_small_transactions_do_not_scan_large_tables(measure, name):
     options = {"analyze": "vacuum analyze", "nulls": 0.1, "whole_tables": False}
     small, large = (measure(name, history, 40, **options) for history in (2_500, 10_000))
     check_growth(small, large, 2)
+
+
+def test_vote_reads_no_rows_for_dead_letters(postgres):
+    spec = Pipeline(name="votes", source=Topic("t", value=Json("k int")), sinks=[Append("s", columns="k int")])
+    with Sandbox(spec, postgres.ledger_url) as box, counting_rows() as counts:
+        box.commit([{"k": k} if k % 100 else "{" for k in range(N)])
+    assert 0 < counts.total() < N / 10

@@ -1,10 +1,14 @@
 """Gates keep their answers and their index lookups when their plans are inspected."""
 
+from contextvars import copy_context
+
 import pytest
+from sqlalchemy import event
 from structlog.testing import capture_logs
 
 from ratchet import Append, Committer, Condition, Json, Pipeline, Topic
 from ratchet.errors import Refused
+from ratchet.logs import open_steps
 from ratchet.testing import Sandbox
 from tests.ledger.scaling.plan_rows import counting_rows
 
@@ -68,3 +72,13 @@ def test_inspection_runs_no_second_statement(postgres):
         with pytest.raises(Refused, match="multiple commands"):
             commit(box)
         assert not box.query("select from s")
+
+
+def test_statements_run_in_named_progress_steps(postgres):
+    steps, seen = [], set()
+    with sandbox(postgres, gates=[Condition("joined", JOIN)]) as box:
+        event.listen(box._ledger.engine, "before_cursor_execute", lambda *_: seen.update(steps))
+        context = copy_context()
+        context.run(open_steps.set, steps)
+        context.run(commit, box)
+    assert {"evaluating gate 'joined'", "waiting for the commit lock"} <= seen and not steps
