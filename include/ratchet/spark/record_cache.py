@@ -34,6 +34,8 @@ from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.transforms.result import ESCAPED_NUL, GIVEN_UP
 from ratchet.transforms.tables import letters
 
+_ROW = "_row"
+"""All decoded columns as one struct, which Spark caches with a single copy and without statistics."""
 _REPORT = "_tally"
 """The column that is set only in the extra row that ends a task's output."""
 RECORD_GUARD = "ratchet did not cache _record"
@@ -67,10 +69,14 @@ class ReadTask:
                     columns = dict(zip(opened.rows.schema.names, opened.rows.columns, strict=True))
                     if omits_record:
                         columns["_record"] = pa.nulls(count, RECORD)
-                    yield pa.record_batch(columns | {_REPORT: pa.nulls(count, pa.string())})
+                    yield pa.record_batch(
+                        {_ROW: pa.record_batch(columns).to_struct_array(), _REPORT: pa.nulls(count, pa.string())}
+                    )
             written = writer.finish()[DEAD_LETTERS]
-        nulls = {name: pa.nulls(1, kind) for name, kind in frame_schema(self.intake.topic).items() if name != "_error"}
-        yield pa.record_batch(nulls | {_REPORT: pa.array([json.dumps([tally.to_json(), astuple(written)])])})
+        row = pa.struct({name: kind for name, kind in frame_schema(self.intake.topic).items() if name != "_error"})
+        yield pa.record_batch(
+            {_ROW: pa.nulls(1, row), _REPORT: pa.array([json.dumps([tally.to_json(), astuple(written)])])}
+        )
 
     def _letters(self, dead: pa.RecordBatch) -> pa.Table:
         """Give the reasons the form that `letters_of` gives them, which a recomputation compares."""
@@ -86,7 +92,7 @@ class RecordCache:
     @property
     def rows(self) -> DataFrame:
         guarded = F.coalesce("_record", F.raise_error(RECORD_GUARD))
-        return self.decoded.where(F.col(_REPORT).isNull()).drop(_REPORT).withColumn("_record", guarded)
+        return self.decoded.where(F.col(_REPORT).isNull()).select(f"{_ROW}.*").withColumn("_record", guarded)
 
     def fill(self, *, omit_record: bool) -> tuple[Tally, list[Written]]:
         """Run the job, and return its tally and the writers of its dead letters.
@@ -110,7 +116,8 @@ class RecordCache:
 def record_cache(source: DataFrame, spec: Pipeline, intake: Intake, into: Into) -> Iterator[RecordCache]:
     """Declare the cache without filling it, and release it after the block."""
     task = checked(ReadTask(intake, into, sink_of(spec, DEAD_LETTERS)), spec)
-    decoded = source.mapInArrow(task, StructType(good_fields(intake.topic)).add(_REPORT, StringType())).persist()
+    schema = StructType().add(_ROW, StructType(good_fields(intake.topic))).add(_REPORT, StringType())
+    decoded = source.mapInArrow(task, schema).persist()
     try:
         yield RecordCache(decoded)
     finally:
