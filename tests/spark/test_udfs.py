@@ -137,6 +137,30 @@ def test_preview_warns_and_keeps_pickled_results(project, loaded, spark_connect)
     assert "rows: 1 row" in output and "WARNING: The transform uses dropDuplicates" in output
 
 
+DECLARATION = "from pyspark.sql import functions as F; text = F.udf(str)"
+SAME_SERIALIZATION = """
+import importlib, sys
+import ratchet.testing
+from pyspark.sql import SparkSession, functions as F
+import udf_jobs
+
+early, expected = udf_jobs.text, F.udf(str).evalType
+builder = SparkSession.builder.remote(sys.argv[1]) if sys.argv[1] else SparkSession.builder.master("local[1]")
+spark = builder.getOrCreate()
+spark.conf.set("spark.sql.execution.pythonUDF.arrow.enabled", "true")
+assert early.evalType == expected
+assert importlib.reload(udf_jobs).text.evalType == F.udf(str).evalType != expected
+spark.stop()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_connect", [True, False], ids=["connect", "classic"])
+def test_udf_uses_arrow_only_where_pyspark_would(project, request, is_connect):
+    url = request.getfixturevalue("spark_connect").spark if is_connect else ""
+    project(DECLARATION, sys.executable, "-c", SAME_SERIALIZATION, url)
+
+
 @pytest.mark.all
 def test_spark_submit(project, loaded, rig, tmp_path, monkeypatch):
     (tmp_path / "udf_jobs.py").write_text(WITH_COLUMN)

@@ -33,6 +33,7 @@ class DeferredUdf:
         update_wrapper(self, function, updated=())
         self.func, self.deterministic = function, True
         self._decorator, self._args, self._options = decorator, args, options
+        self._may_use_arrow = bool(options.get("useArrow")) or _has_session()
 
     @property
     def has_type_string(self) -> bool:
@@ -51,14 +52,13 @@ class DeferredUdf:
         return getattr(self._create(), name)
 
     def _create(self) -> Any:
-        from pyspark.sql.utils import is_remote
         from pyspark.util import PythonEvalType
 
         create = partial(_ORIGINALS[self._decorator], self.func, *self._args, **self._options)
         udf = create()
-        # A Connect job imports its module before it has a session, and PySpark then defaults to pickled values.
+        # PySpark defaults to pickled values for a UDF that is declared without a session.
         # Arrow converts some results differently, so a replay of unchanged code would change rows.
-        if is_remote() and udf.evalType == PythonEvalType.SQL_ARROW_BATCHED_UDF and not self._options.get("useArrow"):
+        if udf.evalType == PythonEvalType.SQL_ARROW_BATCHED_UDF and not self._may_use_arrow:
             udf = create(useArrow=False)
         return udf if self.deterministic else udf.asNondeterministic()
 
@@ -96,6 +96,14 @@ def _deferring(name: str) -> Callable[..., Any]:
         return decorate
 
     return declare
+
+
+def _has_session() -> bool:
+    from pyspark.sql import SparkSession
+
+    # Importing the Connect client would be slow.
+    connect = getattr(sys.modules.get("pyspark.sql.connect.session"), "SparkSession", None)
+    return bool(vars(SparkSession)["_instantiatedSession"] or (connect and connect.getActiveSession()))
 
 
 def _is_importing() -> bool:
