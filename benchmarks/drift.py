@@ -78,7 +78,7 @@ def decoding_seconds(topic: Topic, batch: pa.RecordBatch, batches: int) -> tuple
         for _ in range(batches):
             tally.opened(envelope.open(batch))
         tally.to_json()
-        assert not tally.errors and tally.drift[0].sampled
+        assert tally.found and tally.drift[0].sampled
         return sum(spent), process_time() - started - sum(spent)
 
 

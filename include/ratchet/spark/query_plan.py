@@ -7,13 +7,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import reduce
 from itertools import takewhile
-from typing import Any
 
 from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame
 
+from ratchet.spark.explain import explain
 from ratchet.spark.failure import is_of_the_engine
-from ratchet.spark.tasks import is_connect
 
 _SECTIONS = re.compile(r"^== (?:Analyzed|Optimized) Logical Plan ==$", re.MULTILINE)
 _NODE = re.compile(r"^([ :]*[+:]- |)[!']?([A-Z]\w*)(.*)$", re.MULTILINE)
@@ -63,11 +62,9 @@ class QueryPlan:
     @classmethod
     def of(cls, outputs: Iterable[DataFrame]) -> QueryPlan:
         """Plan all outputs in one request, without running them."""
-        query: Any = reduce(lambda a, b: a.union(b), (rows.selectExpr("to_json(struct(*))") for rows in outputs))
+        query = reduce(lambda a, b: a.union(b), (rows.selectExpr("to_json(struct(*))") for rows in outputs))
         try:
-            # The public `explain` only prints.
-            is_classic = not is_connect(query.sparkSession)
-            text = query._jdf.queryExecution().toString() if is_classic else query._explain_string(extended=True)
+            text = explain(query)
         except PySparkException as error:
             if is_of_the_engine(error):
                 raise
