@@ -138,3 +138,13 @@ def test_second_job_restores_the_limit_in_bytes(session):
         with batch_limits(session):
             lift()
             assert session.conf.get(BYTES) == limit
+
+
+@pytest.mark.parametrize("setting", [BYTES, "spark.sql.execution.arrow.maxRecordsPerBatch"])
+def test_own_batch_limit_is_respected(session, request, setting):
+    before = session.conf.get(setting, None)
+    request.addfinalizer(lambda: session.conf.set(setting, before) if before else session.conf.unset(setting))
+    with batch_limits(session) as lift:
+        session.conf.set(setting, "100")
+        lift()
+        assert session.conf.get(setting) == "100"

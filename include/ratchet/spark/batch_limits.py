@@ -17,17 +17,16 @@ from pyspark.sql import SparkSession
 
 MAX_ROW_BYTES = 4_096
 """With decoded rows up to this size, a batch has 16 MiB at most, unless the transform enlarges them."""
-_BY_ROWS = {
-    "spark.sql.execution.arrow.maxRecordsPerBatch": "4096",
-    "spark.sql.execution.arrow.maxBytesPerBatch": str(2**31 - 1),
-}
+_ROWS, _BYTES = "spark.sql.execution.arrow.maxRecordsPerBatch", "spark.sql.execution.arrow.maxBytesPerBatch"
+BATCH_SETTINGS = {_ROWS: "20000"}
+"""Every session starts with these. Other limits come from the transform or the server, and are respected."""
 
 
 @dataclass
 class _Usage:
     lock: Lock = field(default_factory=Lock)
     jobs: int = 0
-    replaced: dict[str, str] = field(default_factory=dict)
+    is_lifted: bool = False
 
 
 _SESSIONS: WeakKeyDictionary[SparkSession, _Usage] = WeakKeyDictionary()
@@ -40,13 +39,16 @@ def batch_limits(spark: SparkSession) -> Iterator[Callable[[], None]]:
 
     def lift() -> None:
         with usage.lock:
-            for name, value in _BY_ROWS.items() if usage.jobs == 1 else ():
-                usage.replaced[name] = str(spark.conf.get(name))
-                spark.conf.set(name, value)
+            if usage.jobs == 1 and all(spark.conf.get(key, None) == BATCH_SETTINGS.get(key) for key in (_ROWS, _BYTES)):
+                usage.is_lifted = True
+                spark.conf.set(_ROWS, "4096")
+                spark.conf.set(_BYTES, str(2**31 - 1))
 
     def restore() -> None:
-        while usage.replaced:
-            spark.conf.set(*usage.replaced.popitem())
+        if usage.is_lifted:
+            spark.conf.unset(_BYTES)
+            spark.conf.set(_ROWS, BATCH_SETTINGS[_ROWS])
+            usage.is_lifted = False
 
     with usage.lock:
         restore()

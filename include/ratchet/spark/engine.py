@@ -17,6 +17,7 @@ from pyspark.sql import SparkSession
 from ratchet.errors import EngineUnreachable, SettingsError, SpecError
 from ratchet.source.properties import login_modules
 from ratchet.spark import failure, plan_cache
+from ratchet.spark.batch_limits import BATCH_SETTINGS
 from ratchet.spark.sessions import Registry, shared_ids
 from ratchet.spark.shipping.sender import send_with_session
 from ratchet.spark.shipping.snapshot import modules_for, packages_of
@@ -33,7 +34,7 @@ SETTINGS = {
     "spark.sql.session.timeZone": "UTC",
     # Sums that overflow and casts that fail must raise, never wrap or become null.
     "spark.sql.ansi.enabled": "true",
-    "spark.sql.execution.arrow.maxRecordsPerBatch": "20000",
+    **BATCH_SETTINGS,
     # A slice's records are cached for seconds, and compressing them would double the cost.
     "spark.sql.inMemoryColumnarStorage.compressed": "false",
     # QueryPlan needs every expression of a wide row.
