@@ -115,9 +115,9 @@ class RecordCache:
 @contextmanager
 def record_cache(source: DataFrame, spec: Pipeline, intake: Intake, into: Into) -> Iterator[RecordCache]:
     """Declare the cache without filling it, and release it after the block."""
-    task = checked(ReadTask(intake, into, sink_of(spec, DEAD_LETTERS)), spec)
+    task = ReadTask(intake, into, sink_of(spec, DEAD_LETTERS))
     schema = StructType().add(_ROW, StructType(good_fields(intake.topic))).add(_REPORT, StringType())
-    decoded = source.mapInArrow(task, schema).persist()
+    decoded = source.mapInArrow(checked(task, spec), schema).persist()
     try:
         yield RecordCache(decoded)
     finally:
