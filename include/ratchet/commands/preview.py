@@ -108,7 +108,7 @@ def _format_preview(result: Preview, max_lines: int) -> Iterator[Text | Table]:
     from ratchet.spark.preview import MAX_ROWS
 
     if not result.ranges:
-        yield Text(f"{result.pipeline}: no records are waiting")
+        yield Text(f"{result.pipeline}: no records are waiting. Use --partition and --offset to preview loaded ones.")
         return
     ranges = ", ".join(map(str, result.ranges))
     yield Text(f"{result.pipeline}: {counted(sum(map(len, result.ranges)), 'offset')}, {ranges}, by {result.engine}")

@@ -43,7 +43,8 @@ def validate_specs() -> None:
             sinks = ", ".join(sink.name for sink in branch.sinks)
             typer.echo(f"{spec.name}: {branch.source.title} → {_describe_transform(branch)} → {sinks}")
             if unchecked := _unchecked(branch):
-                typer.echo(f"{spec.name}: {unchecked}. Run `ratchet preview {spec.name}` to check with Spark.")
+                advice = f"After `ratchet migrate`, run `ratchet preview {spec.name}` to check with Spark."
+                typer.echo(f"{spec.name}: {unchecked}. {advice}")
             for warning in (*warnings_of(branch), *changelog_warnings(branch, specs.values())):
                 typer.echo(f"warning: {warning}", err=True)
         for warning in (*duration_warnings(spec), *replay_warnings(spec)):
