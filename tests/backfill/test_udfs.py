@@ -54,6 +54,18 @@ def test_retry_and_backfill(deployed, holds, servers):
     assert "NameError: a typo (tests/backfill/udfs.py, line 12)" in note and "automatically" in note
 
 
+def test_backlog_and_backfill_with_spark_submit(deployed):
+    pipeline = deployed("submitted")
+    pipeline.rest()
+    pipeline.produce([pipeline.midnight(day) for day in (DAYS[0], DAYS[-1])])
+    assert pipeline.ended(pipeline.trigger(), 900) == "success"
+    assert pipeline.values() == [(0, 1), (1, 2)]
+    pipeline.multiply(3)
+    pipeline.start_backfill(pipeline.midnight(DAYS[0]), pipeline.midnight(DAYS[0]), reprocess="completed")
+    pipeline.watch_backfill(DAYS[:1], 3)
+    assert pipeline.values() == [(0, 3), (1, 2)]
+
+
 def test_note_of_a_halted_private_pipeline(deployed):
     pipeline = deployed("secret")
     pipeline.multiply(0)

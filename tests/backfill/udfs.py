@@ -39,5 +39,9 @@ def secret(records):
     return udfs(records, "secret")
 
 
+def submitted(records):
+    return udfs(records, "submitted")
+
+
 def committer(batch):
     pass
