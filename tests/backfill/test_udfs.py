@@ -62,7 +62,8 @@ def test_backlog_and_backfill_with_spark_submit(deployed):
     assert pipeline.values() == [(0, 1), (1, 2)]
     pipeline.multiply(3)
     pipeline.start_backfill(pipeline.midnight(DAYS[0]), pipeline.midnight(DAYS[0]), reprocess="completed")
-    pipeline.watch_backfill(DAYS[:1], 3)
+    until("the Backfill has a run", lambda: pipeline.runs("backfill"))
+    assert [pipeline.ended(run, 900) for run in pipeline.runs("backfill")] == ["success"]
     assert pipeline.values() == [(0, 3), (1, 2)]
 
 
