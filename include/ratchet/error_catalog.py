@@ -88,13 +88,6 @@ EXPLAINED = (
         ),
     ),
     Explanation(
-        errors.ImportFailed,
-        "The transform's module raised an error while it was imported.",
-        "Code at the top level of the module fails, for example because a file or a server is unavailable.",
-        _NOTHING,
-        (_AWAIT_RECOVERY, "If the error persists, correct the line named in the message."),
-    ),
-    Explanation(
         errors.LedgerUnreachable,
         "The ledger database is unreachable.",
         "PostgreSQL does not respond, or the connection is lost before COMMIT is sent.",

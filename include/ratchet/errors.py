@@ -23,12 +23,6 @@ class SpecError(RatchetError):
     code = "RAT-101"
 
 
-class ImportFailed(SpecError):
-    """The transform's module raised an error while it was imported; check the files and servers that it reads."""
-
-    code = "RAT-104"
-
-
 class SettingsError(RatchetError):
     """A setting or a connection is missing or wrong; set it as the message says."""
 
@@ -278,7 +272,6 @@ WORTH_ANOTHER_TRY = (
     CommitFailed,
     IncompleteRead,
     EngineLost,
-    ImportFailed,
 )
 """What may be gone at the next try; every other error stays until somebody corrects its cause."""
 

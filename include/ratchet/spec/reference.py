@@ -11,7 +11,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
-from ratchet.errors import ImportFailed, OtherCode, SpecError
+from ratchet.errors import OtherCode, SpecError
 from ratchet.spec.udfs import defer_udfs
 
 _REFERENCE = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_]\w*")
@@ -70,13 +70,11 @@ def load(reference: str, field: str, *, private: bool = False) -> Any:
         raise
     except Exception as error:
         cause = type(error).__name__
-        is_typo = isinstance(error, ImportError | AttributeError | NameError | SyntaxError)
         if needs_spark(error):
             cause = "its module needs a Spark session"
-        elif not private or is_typo:
+        elif not private or isinstance(error, ImportError | AttributeError | NameError | SyntaxError):
             cause += f": {error}"
-        kind = ImportFailed if field == "transform" and not is_typo and not needs_spark(error) else SpecError
-        raise kind(f"Pipeline.{field}: {reference!r} cannot be imported: {cause}{_line(error, module)}") from error
+        raise SpecError(f"Pipeline.{field}: {reference!r} cannot be imported: {cause}{_line(error, module)}") from error
 
 
 def needs_spark(error: BaseException) -> bool:
