@@ -1,0 +1,73 @@
+"""The column by which previews, run notes and asset events date a sink's rows."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import date, timedelta
+from typing import TYPE_CHECKING, Any
+from zoneinfo import ZoneInfo
+
+import sqlalchemy as sa
+from sqlalchemy import ColumnElement, Connection, func
+from sqlalchemy.exc import DataError
+
+from ratchet.ledger.period import Period
+from ratchet.spec.types import Date, Timestamp
+
+if TYPE_CHECKING:
+    from ratchet.sinks.port import Sink
+    from ratchet.spec.pipeline import Pipeline
+
+
+@dataclass(frozen=True)
+class DateColumn:
+    """A sink's date or timestamp column, and the pipeline's time zone."""
+
+    name: str
+    timezone: str
+    is_timestamp: bool
+    is_event_time: bool
+
+    def local_date(self, value: ColumnElement[Any]) -> ColumnElement[date]:
+        """Return the date of one of the column's values, or null if Python could not represent it."""
+        if not self.is_timestamp:
+            return sa.case((value.between(_constant("0001-01-01"), _constant("9999-12-31")), sa.cast(value, sa.Date)))
+        # Without the colon, PostgreSQL takes a name such as CET for a fixed offset.
+        local = func.timezone(_constant("UTC" if self.timezone == "UTC" else f":{self.timezone}"), value)
+        is_in_range = value.between(_constant("0001-01-02 00:00Z"), _constant("9999-12-31 00:00Z"))
+        return sa.case((is_in_range, sa.cast(local, sa.Date)))
+
+    def is_supported(self, conn: Connection) -> bool:
+        """Whether `local_date` works on this server, whose time zone database can lack a name that Python has."""
+        if not self.is_timestamp or self.timezone == "UTC":
+            return True
+        try:
+            with conn.begin_nested():
+                conn.execute(sa.select(self.local_date(func.now())))
+        except DataError:
+            return False
+        return True
+
+    def is_outside(self, day: date, requested: Period | None) -> bool:
+        """Whether no part of a date was requested. Only event times can tell: another column could be a birthday."""
+        if requested is None or not self.is_event_time:
+            return False
+        zone, last = ZoneInfo(self.timezone), requested.end - timedelta(microseconds=1)
+        return not requested.start.astimezone(zone).date() <= day <= last.astimezone(zone).date()
+
+
+def date_column(spec: Pipeline, sink: Sink) -> DateColumn | None:
+    """Return the sink's column that is named like `event_time`, or else its only date or timestamp column."""
+    if sink.is_direct or sink.kind == "dead_letters":
+        return None
+    columns = [column for column in sink.declared if isinstance(column.type, Date | Timestamp)]
+    columns = [column for column in columns if column.name == spec.event_time] or columns
+    if len(columns) != 1:
+        return None
+    (column,) = columns
+    return DateColumn(column.name, spec.timezone, isinstance(column.type, Timestamp), column.name == spec.event_time)
+
+
+def _constant(text: str) -> ColumnElement[Any]:
+    """Return a quoted literal. PostgreSQL cannot match expressions with parameters in GROUP BY."""
+    return sa.literal_column(str(sa.literal(text).compile(compile_kwargs={"literal_binds": True})))
