@@ -166,6 +166,9 @@ class Transaction(_Row):
     row_limits: dict[str, Any] | None = None
     cutoff: Cutoff | None = None
     accept_loss: bool = False
+    imports_hash: str | None = None
+    """None if an earlier release began the epoch. Compare it through `protocol.code_versions`."""
+    fills_gaps: bool = False
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:
@@ -228,6 +231,7 @@ class Replay(_Row):
     at: datetime
     late: bool = False
     accept_loss: bool = False
+    fills_gaps: bool = False
 
 
 @dataclass(frozen=True)
@@ -259,6 +263,7 @@ class StepRow(_Row):
     txid: int
     revision: int
     at: datetime
+    erased_from: list[str] | None = None
 
 
 @dataclass(frozen=True)
@@ -284,6 +289,8 @@ class DestinationRow(_Row):
     direct: bool = False
     publishing: int | None = None
     cleanup_error: str | None = None
+    gap_step: int | None = None
+    """Unused. The column remains for users' views."""
     restart: Restart | None = None
 
     @classmethod

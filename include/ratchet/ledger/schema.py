@@ -207,6 +207,10 @@ transactions = Table(
         server_default="false",
         comment="the replay may lose values that were loaded before",
     ),
+    Column("imports_hash", Text, comment="a hash of the project modules that the code imports"),
+    Column(
+        "fills_gaps", Boolean, nullable=False, server_default="false", comment="the replay also fills accepted gaps"
+    ),
     CheckConstraint("num_nulls(tombstones_since, tombstones_kept) in (0, 2)", name="tombstones_have_a_term"),
     ForeignKeyConstraint(["pipeline"], ["ratchet.pipelines.pipeline"], name="transactions_pipeline"),
     CheckConstraint("txid >= 1 and epoch >= 1 and claim >= 1 and revision >= 0", name="numbers_from_one"),
@@ -227,6 +231,7 @@ code_versions = Table(
     Column("pipeline", Text, primary_key=True),
     Column("code_hash", Text, primary_key=True),
     Column("routes", JSON, nullable=False, comment="{topic: {value, key, sinks}}; the topic is empty without routes"),
+    Column("imports_hash", Text, comment="assumed for transactions that recorded none"),
     comment="how each code version decodes and routes records",
 )
 
@@ -549,6 +554,7 @@ steps = Table(
     Column("txid", BigInteger, nullable=False),
     Column("revision", Integer, nullable=False),
     _now("at"),
+    Column("erased_from", ARRAY(Text), comment="the sinks of an erasure by key, whose step has a negative revision"),
     ForeignKeyConstraint(["pipeline"], ["ratchet.pipelines.pipeline"], name="steps_pipeline"),
     UniqueConstraint("pipeline", "txid", "revision", name="steps_are_decided_once"),
     comment="commits of a pipeline with destinations, in the order in which these get them",
@@ -583,6 +589,7 @@ destinations = Table(
     ),
     Column("publishing", BigInteger, comment="the last step whose publication may have begun"),
     Column("cleanup_error", Text, comment="why obsolete staged data could not be removed"),
+    Column("gap_step", BigInteger, comment="no longer updated; see ratchet.gaps"),
     Column("restart", JSONB(none_as_null=True), comment="the commit marker that an unfinished attach writes"),
     CheckConstraint("num_nulls(detached_at, detached_by, detached_why) in (0, 3)", name="a_detachment_is_whole"),
     comment="places outside of this database that get the rows of a sink; a detached one gets nothing",
@@ -607,6 +614,9 @@ replays = Table(
         nullable=False,
         server_default="false",
         comment="the replay may lose values that were loaded before",
+    ),
+    Column(
+        "fills_gaps", Boolean, nullable=False, server_default="false", comment="the replay also fills accepted gaps"
     ),
     ForeignKeyConstraint(["pipeline"], ["ratchet.pipelines.pipeline"], name="replays_pipeline"),
     UniqueConstraint("pipeline", "id", name="replays_in_order"),
@@ -758,6 +768,10 @@ record_erasures = Table(
     Column("replay_step", BigInteger, comment="the commit sequence number of its replay; null until that commits"),
     Column("completed_at", DateTime(timezone=True), comment="null while it is pending"),
     Column("cleared_step", BigInteger, comment="the commit sequence number when the key logs were cleared"),
+    Column(
+        "remaining", JSONB(none_as_null=True), comment="{sink: [reference]} of rows that the erasure has not reached"
+    ),
+    Column("masked", JSONB(none_as_null=True), comment="[table, revision, fingerprint difference] of hidden rows"),
     Index("record_erasures_pending", "pipeline", postgresql_where="completed_at is null"),
     comment="the positions of erased kept records; never pruned",
 )
@@ -772,6 +786,13 @@ sink_starts = Table(
     Column("source", SmallInteger, nullable=False, comment="the source generation of the offsets"),
     Column("offsets", JSONB, nullable=False, comment="{Kafka partition: offset}"),
     Column("first_txid", BigInteger, nullable=False, comment="earlier transactions have no records for the sink"),
+    Column(
+        "withdrawn",
+        Boolean,
+        nullable=False,
+        server_default="false",
+        comment="the last migrated spec did not declare the sink",
+    ),
     comment="the sinks that start later than their route",
 )
 

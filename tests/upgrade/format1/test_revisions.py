@@ -55,6 +55,7 @@ FROZEN = {
     "0023_period_calendars.py": "4774273fa2baaf990f4e61a512c3d460a02b2c947f6702685d8f3a09b23aa49b",
     "0024_sink_starts.py": "8e03ba6aae70d040fbf5591b755608bae56525ef13716f9fe33a4aff2d738579",
     "0025_identity.py": "222085496a2264f82da7744ce618f77769a6e10dbf6351f18a777fd44b3ba89e",
+    "0026_corrections.py": "4cb85ad0097ac4c8f73b451bfe6988ae037c0132eb06b1c2db8d68c0610e9848",
 }
 EXTRA_REVISION = f"""
 from alembic import op

@@ -2,6 +2,7 @@
 
 from alembic import context
 
+from ratchet.ledger.migrations.kept_columns import keep_gap_step
 from ratchet.ledger.schema import SCHEMA, metadata
 
 context.configure(
@@ -10,4 +11,5 @@ context.configure(
     version_table_schema=SCHEMA,
     include_schemas=True,
 )
+keep_gap_step(context.get_context().impl)
 context.run_migrations()
