@@ -214,7 +214,7 @@ def _migrate(
                 register_periods(conn, spec, changes, say)
                 # Earlier releases did not record this. A migration does not otherwise need the transform's files.
                 with suppress(SpecError):
-                    code_versions.record(conn, spec, spec.code_hash)
+                    code_versions.record_migration(conn, spec)
                 advice += [*starts, *replay_advice.after_additions(conn, spec, sinks)]
                 if any(each.widened for each in changes):
                     advice += replay_advice.after_widening(conn, spec)

@@ -44,7 +44,6 @@ from ratchet.protocol.offsets import generations
 from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.plan import end_of_interval, voted_and_gone
 from ratchet.protocol.retained_offsets import OffsetsNeeded
-from ratchet.protocol.revise import revise
 from ratchet.protocol.row_limits import ConnectionOf
 from ratchet.protocol.turns import waits_for
 from ratchet.sinks.schema import validation
@@ -412,18 +411,8 @@ def _resume(
         # A begin that is repeated asks no second time.
         claims.bind(conn, run, original.token)
         return _waits(conn, line, before.txid)
-    asked_code, late, accept_loss = replays.dequeue(conn, spec.name, before.txid)
-    claim = revise(
-        conn,
-        spec,
-        line,
-        before.txid,
-        run,
-        asked_code=asked_code,
-        late=late,
-        accept_loss=accept_loss,
-        retained=wants.retained,
-    )
+    entry = replays.dequeue(conn, spec.name, before.txid)
+    claim = replays.begin_replay(conn, spec, line, before.txid, run, entry, wants.retained)
     why = (
         f"replaying with code version {spec.code_hash} to replace the result committed at {utc(original.committed_at)}"
     )

@@ -158,6 +158,7 @@ def open_transaction(
     term: ReadWindow | None = None,
     cutoff: Cutoff | None = None,
     accept_loss: bool = False,
+    fills_gaps: bool = False,
 ) -> Transaction:
     """A new row of the ledger, OPEN and claimed by `run`; its plan and its cut are the caller's to store.
 
@@ -177,6 +178,7 @@ def open_transaction(
         "lease_until": lease(spec.lease_seconds),
         "deadline": deadline(spec),
         "code_hash": spec.code_hash,
+        "imports_hash": code_versions.imports_hash(spec),
         "asked_code": asked_code,
         "releases": releases,
         "txn_time": txn_time or func.date_trunc("milliseconds", func.clock_timestamp()),
@@ -184,6 +186,7 @@ def open_transaction(
         "tombstones_kept": term and term.kept,
         "cutoff": cutoff and cutoff.to_json(),
         "accept_loss": accept_loss,
+        "fills_gaps": fills_gaps,
         **decoders.CURRENT,
     }
     row = Transaction.one(_insert_transaction(conn, values=values))
@@ -215,6 +218,7 @@ def take(conn: Connection, spec: Pipeline, row: Transaction, run: Run, *, afresh
     if row.state == State.ABORTED:
         why = f"retried after: {row.reason}"
         epoch = {"epoch": row.epoch + 1, "code_hash": code, "deadline": deadline(spec)}
+        epoch["imports_hash"] = code_versions.imports_hash(spec)
         before = dict.fromkeys(("prepared_at", "records", "verdict", "reason", "row_limits"))
         row = move(conn, row, State.OPEN, who=str(run), why=why, **epoch, **before, **decoders.CURRENT)
         copy_cut(conn, row, row.epoch - 1)

@@ -1,11 +1,15 @@
-"""Records how each code version decodes and routes records, so that a replay can be compared with what it replaces."""
+"""Records each code version's formats, routes and imports, so that results can be compared with the deployed code.
+
+`code_hash` omits sibling packages, so each revision also has an `imports_hash`. It decides staleness, but never blocks
+a vote or commit. An empty one matches any other, because a package can be installed on one host and local on another.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from typing import Any, cast
 
-from sqlalchemy import Connection, Executable, select
+from sqlalchemy import ColumnElement, Connection, Executable, exists, func, select, true, update
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.ledger import record_erasures
@@ -14,11 +18,62 @@ from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import code_versions, slices, transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import is_repair_row
+from ratchet.ledger.transactions import is_repair_row, is_row
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.schema import renames
+from ratchet.spec import code
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.stored_formats import to_json
+
+_MIXED = "mixed"
+"""The `imports_hash` of an epoch whose slices may have run different versions."""
+
+
+def imports_hash(spec: Pipeline) -> str:
+    """Hash the project modules that the transforms, two-phase sinks and committers import, as they are on disk."""
+    return code.imports_hash([*spec.worker_modules, *(each.function.partition(":")[0] for each in spec.committers)])
+
+
+def same_code(conn: Connection, row: Transaction, other: Transaction | Pipeline) -> bool:
+    """Return whether a revision has the same spec, code and imported modules as another one, or as the deployment."""
+    if row.code_hash != other.code_hash:
+        return False
+    is_revision = isinstance(other, Transaction)
+    digest = conn.scalar(select(_recorded_imports()).where(is_row(other))) if is_revision else imports_hash(other)
+    return not digest or (digest != _MIXED and bool(conn.scalar(select(_has_imports(digest)).where(is_row(row)))))
+
+
+def is_current(spec: Pipeline) -> ColumnElement[bool]:
+    """Return the condition that a row of `transactions` has the deployed spec, code and imported modules."""
+    return (transactions.c.code_hash == spec.code_hash) & _has_imports(imports_hash(spec))
+
+
+def _has_imports(digest: str) -> ColumnElement[bool]:
+    return _recorded_imports().in_(["", digest]) if digest else true()
+
+
+def _recorded_imports() -> ColumnElement[str]:
+    t, v = transactions.c, code_versions.c
+    assumed = select(v.imports_hash).where(v.pipeline == t.pipeline, v.code_hash == t.code_hash)
+    return func.coalesce(t.imports_hash, assumed.correlate(transactions).scalar_subquery(), "")
+
+
+def record_attempt(conn: Connection, spec: Pipeline, row: Transaction, slice_number: int) -> None:
+    """Update an epoch's `imports_hash` if a slice starts with other modules. The caller has locked the row."""
+    if not row.imports_hash or (digest := imports_hash(spec)) in ("", row.imports_hash):
+        return
+    s = slices.c
+    others = s.pipeline == row.pipeline, s.txid == row.txid, s.epoch == row.epoch, s.slice != slice_number
+    is_mixed = conn.scalar(select(exists().where(*others, s.tried_at.is_not(None))))
+    conn.execute(update(transactions).where(is_row(row)).values(imports_hash=_MIXED if is_mixed else digest))
+
+
+def record_migration(conn: Connection, spec: Pipeline) -> None:
+    """Store the deployed formats and imports for the transactions of earlier releases, which recorded none."""
+    v, code_hash = code_versions.c, spec.code_hash
+    record(conn, spec, code_hash)
+    unknown = v.pipeline == spec.name, v.code_hash == code_hash, v.imports_hash.is_(None)
+    conn.execute(update(code_versions).where(*unknown).values(imports_hash=imports_hash(spec) or None))
 
 
 def record(conn: Connection, spec: Pipeline, code_hash: str) -> None:

@@ -416,7 +416,7 @@ class _IsBehind(Exception):
 
 
 class _IsAwaited(Exception):
-    """The destinations have changed meanwhile: a sink has its first one, or the revision is to repair other sinks."""
+    """A sink has gained its first destination meanwhile, or the revision is to repair or skip other sinks."""
 
 
 def _commit_revision(
@@ -482,6 +482,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     before = read_line(conn, spec.name)
     assert before is not None, "a foreign key holds each transaction to its pipeline"
     repaired = _check_replaceable(conn, spec, before, row)
+    skipped = () if repaired else sink_gaps.skipped_by(conn, spec, before, row)
     awaited = exchanged.sinks_with_destinations(conn, spec.name)
     if awaited and steps.behind(conn, before):
         raise _IsBehind
@@ -495,7 +496,8 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
             continue
         with progress_step(f"replacing the rows of sink {sink.name!r}"), failing(spec, sink.name):
             committers.watch(sink, of)
-            replaced.append((sink, of, sink.replace(conn, of, before.head)))
+            if sink.name not in skipped:
+                replaced.append((sink, of, sink.replace(conn, of, before.head)))
     with progress_step("waiting for the commit lock"):
         line = lock_pipeline(conn, spec.name)
     now = read_transaction(conn, spec.name, claim.txid, claim.revision, lock=True)
@@ -509,6 +511,8 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     if _check_replaceable(conn, spec, line, now) != repaired:
         raise _IsAwaited
     assert line is not None, "a foreign key holds each transaction to its pipeline"
+    if not repaired and sink_gaps.skipped_by(conn, spec, line, now) != skipped:
+        raise _IsAwaited
     cutoffs.check(spec, line)
     if exchanged.sinks_with_destinations(conn, spec.name) != awaited:
         raise _IsAwaited
@@ -533,16 +537,15 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         move(conn, original, State.COMMITTED, who=row.run_id, why=why, committed_at=func.clock_timestamp())
     if not repaired:
         cutoffs.record_commit(conn, spec, line, now, original, contenders)
+        sink_gaps.record_revision(conn, spec, line, now, applied)
     if not repaired and now.releases is None:
-        sink_gaps.record_replay(conn, spec, line, now)
         mirrors.record_commit(conn, spec, line, now)
         if record_erasures.mark_replayed(conn, spec.name, row.txid):
             sink_gaps.record_missed(conn, spec, line, now)
-    if now.releases is not None:
-        sink_gaps.record_missed(conn, spec, line, now)
     notify(conn, spec.name)
     how = "replacing the previous result" if row.releases is None else f"with {row.records:,} released dead letters"
     how = f"as a repair of {', '.join(repaired)} only" if repaired else how
+    how += f"; {sink_gaps.describe_skipped(spec, skipped)}" if skipped else ""
     is_complete = not (awaited or record_erasures.awaits_only_delivery(conn, spec.name))
     return Committed((row.txid,), f"{row}: committed, {how}", is_complete)
 

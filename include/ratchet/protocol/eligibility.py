@@ -16,7 +16,7 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import events, ranges, slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished, read_transaction
-from ratchet.protocol import fills, missing_records, offline, repair, tombstones
+from ratchet.protocol import fills, missing_records, offline, repair, sink_gaps, tombstones
 from ratchet.protocol.applied import are_applied, newest_whole
 from ratchet.protocol.kept_horizon import merged_until
 from ratchet.protocol.offsets import sink_starts
@@ -380,12 +380,13 @@ class Eligibility:
                 continue
             unfillable, omitted = self._unfillable(fill, rivals), self._omitted(rivals)
             name = fill.sink.name
-            remedy = f"To fill it regardless, run `{command_for('accept-loss', self.spec.name, '--gap', name)}` first"
+            accept = command_for("accept-loss", self.spec.name, "--gap", name)
+            command = f"ratchet replay {self.spec.name} --stale --reason …"
+            remedy = f"To fill it regardless, run `{accept}`, and then `{command}`"
             for txid in filling if unfillable or omitted else ():
                 if other := fill.overriding(txid, unfillable):
                     problem = f"cannot be replayed; {_REMAINS}. {remedy}"
                 elif other := fill.overriding(txid, omitted):
-                    command = f"ratchet replay {self.spec.name} --stale --reason …"
                     problem = f"may be compacted; {_REMAINS}. Run `{command}`, which fills the sink newest first"
                 else:
                     continue
@@ -447,7 +448,8 @@ class Eligibility:
             applied = next(row for row in repair.without_repairs(conn, spec.name, txid) if row.releases is None)
         query = select(t.applied).where(*are_applied(spec.name, txid, txid), t.revision < applied.revision)
         older = conn.scalars(query).all()
-        for sink in sinks_of(spec):
+        skipped = sink_gaps.skipped_sinks(conn, spec, self.line, txid)
+        for sink in (each for each in sinks_of(spec) if each.name not in skipped):
             if sink.name not in (applied.applied or {}) and any(sink.name in each for each in older):
                 return f"{sink.name} still has rows from before {applied}, whose spec did not include this sink"
         return None

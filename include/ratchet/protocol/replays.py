@@ -62,6 +62,7 @@ def enqueue(
     adopt(conn, spec.name, txids, who, why)
     c = replays.c
     changes: dict[str, object] = {"at": func.clock_timestamp(), "late": c.late & c.given_up.is_(None)}
+    changes["fills_gaps"] = c.fills_gaps & c.given_up.is_(None)
     if for_backfill:
         is_free = c.given_up.is_not(None)
         changes |= {"who": case((is_free, who), else_=c.who), "reason": case((is_free, why), else_=c.reason)}
@@ -115,6 +116,14 @@ def admit_late(conn: Connection, pipeline: str, txids: Sequence[int], who: str, 
     for txid in admitted:
         _record(conn, pipeline, txid, who, f"admits late records: {why}", RELEASE)
     return admitted
+
+
+def fill_accepted_gaps(conn: Connection, pipeline: str, txids: Sequence[int]) -> None:
+    """Let the queued and running replays of these transactions fill accepted gaps. Needs the pipeline's lock."""
+    conn.execute(update(replays).where(*_is_queued(pipeline, txids)).values(fills_gaps=True))
+    c = transactions.c
+    running = *_is_running(pipeline), among(c.txid, txids), c.releases.is_(None)
+    conn.execute(update(transactions).where(*running).values(fills_gaps=True))
 
 
 def cancel_queued(conn: Connection, pipeline: str, first: int, last: int, who: str, why: str) -> list[int]:
@@ -275,32 +284,42 @@ def begin_next(
 
 
 def _begin(conn: Connection, spec: Pipeline, line: Line, entry: Replay, run: Run, retained: RetainedOffsets) -> Claim:
-    code = entry.code_hash
     if entry.releases is None:
-        return revise(
-            conn,
-            spec,
-            line,
-            entry.txid,
-            run,
-            asked_code=code,
-            late=entry.late,
-            accept_loss=entry.accept_loss,
-            retained=retained,
-        )
-    return release(conn, spec, line, entry.txid, run, entry.releases, asked_code=code, late=entry.late)
+        return begin_replay(conn, spec, line, entry.txid, run, entry, retained)
+    return release(conn, spec, line, entry.txid, run, entry.releases, asked_code=entry.code_hash, late=entry.late)
 
 
-def dequeue(conn: Connection, pipeline: str, txid: int) -> tuple[str | None, bool, bool]:
-    """Remove a transaction's entry because a revision has started. A replay also covers a queued release.
+def begin_replay(
+    conn: Connection,
+    spec: Pipeline,
+    line: Line,
+    txid: int,
+    run: Run,
+    entry: Replay | None,
+    retained: RetainedOffsets | None,
+) -> Claim:
+    """Start a replay with the options of the transaction's queue entry, if any. A replay also covers a release."""
+    code = entry.code_hash if entry and entry.releases is None else None
+    late = accept_loss = fills_gaps = False
+    if entry and entry.given_up is None:
+        late, accept_loss, fills_gaps = entry.late, entry.accept_loss, entry.fills_gaps
+    return revise(
+        conn,
+        spec,
+        line,
+        txid,
+        run,
+        asked_code=code,
+        late=late,
+        accept_loss=accept_loss,
+        fills_gaps=fills_gaps,
+        retained=retained,
+    )
 
-    Returns the requester's code version if the entry was a replay, and its `late` and `accept_loss`.
-    """
-    entry = Replay.one_or_none(_delete_entry(conn, pipeline, txid))
-    if entry is None:
-        return None, False, False
-    code, is_waiting = entry.code_hash if entry.releases is None else None, entry.given_up is None
-    return code, entry.late and is_waiting, entry.accept_loss and is_waiting
+
+def dequeue(conn: Connection, pipeline: str, txid: int) -> Replay | None:
+    """Remove and return a transaction's entry, because a revision starts."""
+    return Replay.one_or_none(_delete_entry(conn, pipeline, txid))
 
 
 @Prebuilt

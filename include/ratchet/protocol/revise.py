@@ -30,6 +30,7 @@ def revise(
     asked_code: str | None = None,
     late: bool = False,
     accept_loss: bool = False,
+    fills_gaps: bool = False,
     retained: RetainedOffsets | None = None,
 ) -> Claim:
     """Begin the next revision of a transaction, for `run`; the caller holds the pipeline's lock.
@@ -50,7 +51,17 @@ def revise(
         newest = newest_revision(conn, spec.name, txid)
         late = newest.is_unfinished and newest.halted_at is None and newest.cutoff is None
     why = f"replays {original.state} transaction {txid}"
-    row = _open(conn, spec, run, original, why, asked_code, late=late and not is_repair, accept_loss=accept_loss)
+    row = _open(
+        conn,
+        spec,
+        run,
+        original,
+        why,
+        asked_code,
+        late=late and not is_repair,
+        accept_loss=accept_loss,
+        fills_gaps=fills_gaps,
+    )
     copy_cut(conn, row, whole.epoch)
     return row.token
 
@@ -89,6 +100,7 @@ def _open(
     *,
     late: bool,
     accept_loss: bool = False,
+    fills_gaps: bool = False,
 ) -> Transaction:
     """The row of the next revision, in place of an unfinished older one."""
     txid = original.txid
@@ -96,6 +108,8 @@ def _open(
     newest = newest_revision(conn, spec.name, txid)
     newest = read_transaction(conn, spec.name, txid, newest.revision, lock=True) if newest.revision else original
     number = newest.revision + 1
+    # A replay takes over the fill that it supersedes.
+    fills_gaps |= releases is None and newest.fills_gaps and newest.is_unfinished and newest.halted_at is None
     if newest.revision and newest.state in (State.OPEN, State.PREPARED):
         superseded = f"superseded by revision {number}"
         move(conn, newest, State.ABORTED, who=str(run), why=superseded, reason=superseded)
@@ -111,6 +125,7 @@ def _open(
         asked_code=asked_code,
         releases=releases,
         accept_loss=accept_loss,
+        fills_gaps=fills_gaps,
         cutoff=None if late else original.cutoff,
         # Nothing of it is committed: as the original, it has to read its records in time.
         term=tombstones.of(original) if has_deadline else None,

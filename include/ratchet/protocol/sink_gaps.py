@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
-from sqlalchemy import Connection, update
+from sqlalchemy import Connection, Text, cast, select, update
 
 from ratchet.ledger import gaps
 from ratchet.ledger.gaps import Acceptance, Gap, GapCause
@@ -20,6 +20,7 @@ from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.protocol.offsets.topics import first_txids
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.lookup import sink_of
+from ratchet.sinks.port import Applied
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.txids import Txids
 
@@ -47,10 +48,17 @@ def recorded(conn: Connection, lines: Mapping[str, Line]) -> dict[str, list[Gap]
     return {name: _of_declared(each, _written(lines[name])) for name, each in stored.items()}
 
 
-def missing_txids(conn: Connection, spec: Pipeline, line: Line) -> dict[str, Txids]:
+def missing_txids(conn: Connection, spec: Pipeline, line: Line, *, with_accepted: bool = True) -> dict[str, Txids]:
     """Return the committed transactions that each incomplete sink lacks, in the spec's order."""
-    added = [gap for gap in current(conn, spec, line) if is_added(gap)]
+    added = [gap for gap in current(conn, spec, line) if is_added(gap) and (with_accepted or not gap.accepted)]
     return {name: txids for name in _names(spec) if (txids := _union(gap for gap in added if gap.sink == name))}
+
+
+def received(conn: Connection, line: Line, sink: str, first: int) -> Txids:
+    """Return the transactions from `first` on, including pruned ones, that a current or removed sink has in full."""
+    stored, ranges = gaps.of_sinks(conn, line.pipeline), line.sinks[sink]
+    covered = _committed(line, stored) if ranges is None else Txids.from_ranges((a, b) for a, b in ranges)
+    return (covered & Txids.between(first, line.head)) - _union(gap for gap in stored if gap.sink == sink)
 
 
 def is_added(gap: Gap) -> bool:
@@ -61,6 +69,30 @@ def is_added(gap: Gap) -> bool:
 def is_wrong(gap: Gap) -> bool:
     """Return whether the gap leaves wrong rows in a keyed sink, which no operator has accepted."""
     return is_added(gap) and gap.accepted is None and _PARTIAL in gap.detail
+
+
+def skipped_sinks(conn: Connection, spec: Pipeline, line: Line, txid: int) -> tuple[str, ...]:
+    """Return the keyed sinks that a revision of a transaction leaves alone, unless `replay --stale` requested it.
+
+    Part of an accepted gap could bring back keys that the rest of it deletes. A sink that has rows of the transaction
+    is never skipped, so that corrections and erasures reach them.
+    """
+    sinks = [sink for sink in spec.sinks if isinstance(sink, Keyed)]
+    excluded = _excluding(gaps.of_sinks(conn, spec.name), line, txid) if sinks else {}
+    return tuple(
+        sink.name
+        for sink in sinks
+        if sink.name in excluded and not conn.scalar(select(sink.rows_of(spec.name, txid).exists()))
+    )
+
+
+def skipped_by(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> tuple[str, ...]:
+    """Return the sinks that the commit of a revision leaves alone."""
+    return () if row.fills_gaps else skipped_sinks(conn, spec, line, row.txid)
+
+
+def describe_skipped(spec: Pipeline, sinks: Iterable[str]) -> str:
+    return f"the accepted gap of {', '.join(sinks)} remains, because only `ratchet replay {spec.name} --stale` fills it"
 
 
 def track(conn: Connection, spec: Pipeline, line: Line | None = None, created: Collection[str] = ()) -> None:
@@ -82,12 +114,23 @@ def track(conn: Connection, spec: Pipeline, line: Line | None = None, created: C
     conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(sinks=updated))
 
 
-def record_replay(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> None:
-    """Take a transaction out of the gaps that its full replay has filled."""
+def record_revision(
+    conn: Connection, spec: Pipeline, line: Line, row: Transaction, applied: Mapping[str, Applied]
+) -> None:
+    """Update the gaps after a replay or release, from what it has `applied` to each sink."""
     track(conn, spec, line)
-    for gap in _of_declared(gaps.of_sinks(conn, spec.name), _names(spec)):
-        if gap.cause in (GapCause.ADDED, GapCause.VOIDED) and row.txid in gap.txids:
-            gaps.fill(conn, _as_partial(spec, gap), Txids.of([row.txid]))
+    stored, own = _of_declared(gaps.of_sinks(conn, spec.name), _names(spec)), Txids.of([row.txid])
+    excluding = _excluding(stored, line, row.txid)
+    for gap in (each for each in stored if each.cause in (GapCause.ADDED, GapCause.VOIDED)):
+        if gap.sink and gap.sink not in applied:
+            if gap is excluding.get(gap.sink) and row.txid not in gap.txids:
+                gaps.save(conn, replace(gap, txids=gap.txids | own))
+        elif row.releases is None and row.txid in gap.txids:
+            gaps.fill(conn, _as_partial(spec, gap), own)
+        elif gap.sink and applied[gap.sink]["rows"] and row.txid <= gap.txids.last:
+            gaps.save(conn, _as_partial(spec, gap))
+    if row.releases is not None:
+        record_missed(conn, spec, line, row)
 
 
 def record_missed(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> None:
@@ -107,6 +150,27 @@ def record_loss(conn: Connection, row: Transaction, accepted: Acceptance, *, is_
     txids, cause = Txids.of([row.txid]), GapCause.ACCEPTED_LOSS
     if not any(gap.cause is cause and gap.txids == txids for gap in gaps.of_sinks(conn, row.pipeline)):
         gaps.save(conn, Gap(row.pipeline, cause, txids, detail={_VOIDED: True} if is_voided else {}, accepted=accepted))
+
+
+def forget(conn: Connection, line: Line, sink: str) -> None:
+    """Remove the gaps and progress of a sink that was never written, so that it counts as new."""
+    for gap in gaps.of_sinks(conn, line.pipeline):
+        if gap.sink == sink:
+            gaps.remove(conn, gap)
+    others = pipelines.c.sinks.op("-")(cast(sink, Text))
+    conn.execute(update(pipelines).where(pipelines.c.pipeline == line.pipeline).values(sinks=others))
+
+
+def _excluding(stored: list[Gap], line: Line, txid: int) -> dict[str, Gap]:
+    """Return the accepted gap that keeps a transaction out of each sink."""
+    # A voided transaction is in no sink's own gap, but it can precede a sink that starts after its gap.
+    is_voided = txid not in _committed(line, stored)
+    return {
+        gap.sink: gap
+        for gap in filter(is_added, stored)
+        if gap.sink and gap.accepted
+        if txid in gap.txids or (is_voided and txid < gap.txids.last and _PARTIAL not in gap.detail)
+    }
 
 
 def _unrecorded(conn: Connection, spec: Pipeline, line: Line, stored: list[Gap]) -> list[Gap]:

@@ -229,6 +229,7 @@ def _next_try(conn: Connection, spec: Pipeline, row: Transaction, current: Slice
     """Fence the tries before, and make the epoch's stages, once; the caller holds the transaction's lock."""
     found = _count_try(conn, row.pipeline, row.txid, row.epoch, current.slice, randbits(63))
     taken = SliceRow.one(found)
+    code_versions.record_attempt(conn, spec, row, current.slice)
     stage.create(conn, sinks_of(spec), row)
     said = {"slice": taken.slice, "try": taken.try_number}
     history.record(conn, row, who=row.run_id, move="try", detail=said)

@@ -9,6 +9,7 @@ from time import monotonic
 
 from pyspark.sql import SparkSession
 
+from ratchet.protocol.code_versions import imports_hash
 from ratchet.source.client_pool import ClientPool
 from ratchet.spark import failure
 from ratchet.spark.engine import Watch, needs_own_session, prepared_session, session_for
@@ -52,7 +53,7 @@ class TaskSession:
     def _acquire(self, kafka: Mapping[str, str]) -> tuple[SparkSession, Watch]:
         with self._changed:
             # A client sends the project's code as it was when the client was opened.
-            while (code_hash := self._spec.code_hash) != self._code_hash and self._users:
+            while (code_hash := self._spec.code_hash + imports_hash(self._spec)) != self._code_hash and self._users:
                 self._changed.wait()
             is_old = not self._users and monotonic() - self._opened_at > MAX_AGE_SECONDS
             if self._current is None or code_hash != self._code_hash or is_old:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from hashlib import sha256
 from importlib.machinery import ModuleSpec, PathFinder
@@ -64,6 +64,15 @@ def local_modules(module: str) -> set[str]:
             names.add(name)
             pending += imports_of(name)
     return names
+
+
+def imports_hash(modules: Sequence[str]) -> str:
+    """Hash the `local_modules` of these modules. Returns "" without sibling packages, where `hash_of` suffices."""
+    imported = {(module.partition(".")[0], name) for module in modules for name in local_modules(module)}
+    if all(name.partition(".")[0] == package for package, name in imported):
+        return ""
+    sources = (f"{name}={source_hash(name)}" for name in sorted({name for _, name in imported}))
+    return sha256(" ".join(sources).encode()).hexdigest()[:16]
 
 
 def mentions(module: str, word: str) -> bool:

@@ -48,13 +48,16 @@ class Progress:
         return bool(self.pending) or self.is_loading
 
 
-def up_to_date(conn: Connection, spec: Pipeline, txids: Sequence[int], since: datetime | None) -> set[int]:
+def up_to_date(
+    conn: Connection, spec: Pipeline, txids: Sequence[int], since: datetime | None, *, with_accepted: bool = False
+) -> set[int]:
     """Select the transactions whose result comes from the spec's code, and is not older than `since`.
 
     The code hash does not cover lookup data or libraries, so an older result is replayed even if its hash is current.
     """
     if since is None:
-        return {txid for txid, each in summaries(conn, spec, txids).items() if not each.stale}
+        results = summaries(conn, spec, txids, with_accepted=with_accepted)
+        return {txid for txid, each in results.items() if not each.stale}
     c = transactions.c
     query = (
         select(c.txid, c.revision, c.code_hash, c.decoder_version, c.opened_at)

@@ -12,7 +12,7 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.snapshot.given_up import is_dismissed, is_given_up
 from ratchet.operate.snapshot.versions import TimeRange, batches, describe_times, summaries
-from ratchet.protocol import replays, sink_gaps
+from ratchet.protocol import code_versions, replays, sink_gaps
 from ratchet.protocol.eligibility import Eligibility, Offsets, Reason
 from ratchet.spec.pipeline import Pipeline
 
@@ -25,6 +25,7 @@ class StaleSpan:
     """Consecutive transactions from one older code version or decoder.
 
     `why_not` is set if they can no longer be replayed, and `pending` if their replay is queued or running.
+    `imports_changed` means that `code` is current, but a module of a sibling package has changed.
     """
 
     first: int
@@ -34,6 +35,7 @@ class StaleSpan:
     missing_sinks: tuple[str, ...]
     why_not: str | None
     pending: bool
+    imports_changed: bool = False
 
 
 @dataclass(frozen=True)
@@ -91,15 +93,22 @@ def stale_transactions(
                 reasons[txid] = reason.value
         for txid, each in results.items():
             why_not = reasons.get(txid)
-            yield StaleSpan(txid, txid, each.code, each.time_range, each.missing_sinks, why_not, txid in pending)
+            yield StaleSpan(
+                txid,
+                txid,
+                each.code,
+                each.time_range,
+                each.missing_sinks,
+                why_not,
+                txid in pending,
+                each.imports_changed,
+            )
 
 
 def running_now(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> set[int]:
     """Select the transactions that are being replayed with the current code."""
-    code = spec.code_hash
-    return {
-        row.txid for row in replays.running(conn, spec.name, txids) if row.releases is None and row.code_hash == code
-    }
+    running = replays.running(conn, spec.name, txids)
+    return {row.txid for row in running if row.releases is None and code_versions.same_code(conn, row, spec)}
 
 
 def describe(pipeline: str, result: Staleness) -> list[str]:
@@ -130,12 +139,12 @@ def stale_commands(pipeline: str, result: Staleness) -> str:
 
 def _dismissed(conn: Connection, spec: Pipeline) -> set[int]:
     c = transactions.c
-    replay = c.pipeline == spec.name, c.code_hash == spec.code_hash, c.releases.is_(None)
+    replay = c.pipeline == spec.name, code_versions.is_current(spec), c.releases.is_(None)
     return set(conn.execute(select(c.txid).where(*replay, is_given_up(), is_dismissed())).scalars())
 
 
 def _kind(span: StaleSpan) -> tuple[object, ...]:
-    return span.code, span.missing_sinks, span.why_not, span.pending, span.time_range is None
+    return span.code, span.imports_changed, span.missing_sinks, span.why_not, span.pending, span.time_range is None
 
 
 def _joined(spans: Iterator[StaleSpan]) -> StaleSpan:
@@ -152,9 +161,12 @@ def _union(a: TimeRange, b: TimeRange) -> TimeRange:
 
 
 def _describe(span: StaleSpan, result: Staleness) -> str:
-    origin = (
-        "an outdated decoder" if span.code == result.code and not span.missing_sinks else f"code version {span.code}"
-    )
+    if span.imports_changed:
+        origin = "another version of an imported module"
+    elif span.code == result.code and not span.missing_sinks:
+        origin = "an outdated decoder"
+    else:
+        origin = f"code version {span.code}"
     missing = f", missing from {', '.join(span.missing_sinks)}" if span.missing_sinks else ""
     return f"{_name(span.first, span.last)}, {describe_times(span.time_range, result.timezone)}, from {origin}{missing}"
 

@@ -15,7 +15,7 @@ from ratchet.ledger.schema import event_ranges, time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_repair_row, read_line
 from ratchet.ledger.work import counted
-from ratchet.protocol import sink_gaps
+from ratchet.protocol import code_versions, sink_gaps
 from ratchet.spec.event_time import EventColumn
 from ratchet.spec.pipeline import Pipeline
 
@@ -34,6 +34,7 @@ class Summary:
     """A transaction's visible result. `time_range` is None if it was not recorded.
 
     A result is `stale` if it comes from another code version or an outdated decoder, or if a sink lacks it.
+    It is also stale with `imports_changed`: `code` is current, but a module of a sibling package has changed.
     """
 
     txid: int
@@ -42,31 +43,36 @@ class Summary:
     stale: bool
     missing_sinks: tuple[str, ...]
     records: int
+    imports_changed: bool = False
 
 
 def summaries(
-    conn: Connection, spec: Pipeline, txids: Sequence[int], *, only_stale: bool = False
+    conn: Connection, spec: Pipeline, txids: Sequence[int], *, only_stale: bool = False, with_accepted: bool = True
 ) -> dict[int, Summary]:
     """Summarize those of the transactions that are committed, in txid order.
 
     A release leaves the earlier rows in place, so it can make a result stale but not current. Repairs do not count.
+    Without `with_accepted`, neither do accepted gaps, which only `replay --stale` is sure to fill.
     """
     line = read_line(conn, spec.name) if txids else None
     if line is None:
         return {}
-    c, incomplete = transactions.c, sink_gaps.missing_txids(conn, spec, line)
-    is_outdated = (c.code_hash != spec.code_hash) | (c.decoder_version < spec.source.corrected_in)
+    c, incomplete = transactions.c, sink_gaps.missing_txids(conn, spec, line, with_accepted=with_accepted)
+    has_other_code = ~code_versions.is_current(spec)
+    is_outdated = has_other_code | (c.decoder_version < spec.source.corrected_in)
     committed = c.pipeline == spec.name, is_selected(c.txid, txids), c.state == State.COMMITTED
     if only_stale and not incomplete and not conn.scalar(select(func.count()).where(*committed, is_outdated)):
         return {}
-    query = select(c.txid, c.code_hash, c.records, c.releases, is_outdated).where(*committed, ~is_repair_row())
+    has_other_imports = has_other_code & (c.code_hash == spec.code_hash)
+    query = select(c.txid, c.code_hash, c.records, c.releases, is_outdated, has_other_imports)
+    query = query.where(*committed, ~is_repair_row())
     times, result = time_ranges_of(conn, spec.name, txids, spec.event_column), dict[int, Summary]()
-    for txid, code, records, releases, stale in conn.execute(query.order_by(c.txid, c.revision)).all():
+    for txid, code, records, releases, stale, imports in conn.execute(query.order_by(c.txid, c.revision)).all():
         if releases is None:
             missing = tuple([name for name, gap in incomplete.items() if txid in gap])
-            result[txid] = Summary(txid, times.get(txid), code, stale or bool(missing), missing, records or 0)
+            result[txid] = Summary(txid, times.get(txid), code, stale or bool(missing), missing, records or 0, imports)
         elif stale and not result[txid].stale:
-            result[txid] = replace(result[txid], code=code, stale=True)
+            result[txid] = replace(result[txid], code=code, stale=True, imports_changed=imports)
     return {txid: each for txid, each in result.items() if each.stale} if only_stale else result
 
 

@@ -10,16 +10,17 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import cast
 
-from sqlalchemy import Connection, func, or_, select
+from sqlalchemy import Connection, exists, func, or_, select
 
 from ratchet.errors import NotMigrated
 from ratchet.ledger import sink_starts
 from ratchet.ledger.rows import Line
-from ratchet.ledger.schema import ranges
+from ratchet.ledger.schema import ranges, transactions
 from ratchet.ledger.sink_starts import SinkStart
 from ratchet.ledger.topics import Topics, of_kafka
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import SinkOffsets
+from ratchet.protocol import sink_gaps
 from ratchet.protocol.offsets import route_rules
 from ratchet.protocol.offsets.generations import FIRST, ends, source_of
 from ratchet.protocol.plan import MOST_OFFSETS, previous_until, ranges_of, reached
@@ -36,25 +37,35 @@ def register(conn: Connection, spec: Pipeline, created: Collection[str]) -> list
     Raises:
         NotMigrated: A new sink cannot start where its route says.
     """
+    stored, notices = sink_starts.read(conn, spec.name), list[str]()
+    if stored:
+        # The start is not deleted yet, because workers with the previous spec may still load the sink.
+        sink_starts.withdraw_others(conn, spec.name, [sink.table for sink in spec.sinks])
     line = read_line(conn, spec.name) if spec.routes else None
     if line is None:
         return []
-    stored, notices = sink_starts.read(conn, spec.name), list[str]()
     changed = {route.source.title for route in route_rules.changed(conn, spec, line)}
     for route in spec.routes:
         topic = route.source
         if not (topic.title in changed or (topic.begin == "unread" and topic.title in line.topics.names)):
             continue
         for sink in route.sinks:
-            if topic.begin == "unread" and _is_reused(sink, line, stored.get(sink.table), created):
+            previous = stored.get(sink.table)
+            is_new = _drop_unused(conn, spec, sink, previous) if previous else _is_new(sink, line, created)
+            if topic.begin == "unread" and not is_new and _is_reused(sink, line, previous, created):
                 raise NotMigrated(
                     f'sink {sink.name!r} has been loaded before, so it cannot start again at begin="unread". To reload '
                     "the route, use a name that the pipeline has never had. To resume the sink, remove begin"
                 )
-            if sink.table not in stored and _is_new(sink, line, created) and (start := _resolve(conn, spec, topic)):
+            if is_new and (start := _resolve(conn, spec, topic)):
                 sink_starts.store(conn, spec.name, sink.table, start)
                 notices.append(
                     f"{sink.name} starts at offsets {start.offsets} of {topic.title}, and never gets earlier records"
+                )
+            elif previous and topic.begin == "unread" and _was_passed(sink, line, previous):
+                notices.append(
+                    f"WARNING: {sink.name} still starts at offsets {previous.offsets} of {topic.title}, from an "
+                    "earlier migration. To start at the records that are unread now, give the sink a new name"
                 )
     if ignored := route_rules.describe_ignored(conn, spec, line):
         notices.append(f"WARNING: {ignored}. {route_rules.RELOAD}")
@@ -124,6 +135,29 @@ def _is_new(sink: DeclaredSink, line: Line, created: Collection[str]) -> bool:
         return False
     # Before its first commit, a pipeline may not have recorded its sinks.
     return bool(known) or sink.name in created
+
+
+def _was_passed(sink: DeclaredSink, line: Line, start: SinkStart) -> bool:
+    """Return whether a spec without the sink has committed since its start was stored."""
+    return line.sinks.get(sink.name) is not None and line.head >= start.first_txid
+
+
+def _drop_unused(conn: Connection, spec: Pipeline, sink: DeclaredSink, start: SinkStart) -> bool:
+    """Drop the start of a reload that was rolled back before any commit wrote its sink, and return whether it was."""
+    line = lock_pipeline(conn, spec.name) if start.withdrawn else None
+    if line is None:
+        return False
+    names = [name for name in line.sinks if name.removeprefix("public.") == sink.name.removeprefix("public.")]
+    c = transactions.c
+    for name in names:
+        # A release can add rows to a transaction that the sink still lacks.
+        revised = c.pipeline == spec.name, c.txid >= start.first_txid, c.applied.has_key(name)
+        if sink_gaps.received(conn, line, name, start.first_txid) or conn.scalar(select(exists().where(*revised))):
+            return False
+    sink_starts.remove(conn, spec.name, sink.table)
+    for name in names:
+        sink_gaps.forget(conn, line, name)
+    return True
 
 
 def _is_reused(sink: DeclaredSink, line: Line, start: SinkStart | None, created: Collection[str]) -> bool:
