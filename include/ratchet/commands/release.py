@@ -44,6 +44,9 @@ def release(
     ] = False,
     as_json: Annotated[bool, JSON] = False,
     late: Annotated[bool, typer.Option("--late", help="Load late records, and restate their closed periods.")] = False,
+    accept_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="Load records even if the format no longer reads one of their values.")
+    ] = False,
 ) -> None:
     """Reprocess dead letters with the current code.
 
@@ -58,16 +61,20 @@ def release(
         raise typer.BadParameter("--late takes all late records; select with --from and --to", param_hint="--error")
     spec = load_pipeline(name)
     if dry_run:
-        _dry_run(spec, first, last, errors, as_json=as_json, late=late)
+        _dry_run(spec, first, last, errors, as_json=as_json, late=late, accept_loss=accept_loss)
         return
     if reason is None:
         raise typer.BadParameter("a reason is required for the history", param_hint="--reason")
     with ledger_of_environment() as ledger:
-        result = releases.ask(ledger, spec, first, last, errors, parse_reason(reason), who(), late=late)
+        result = releases.ask(
+            ledger, spec, first, last, errors, parse_reason(reason), who(), late=late, accept_loss=accept_loss
+        )
     print_done(result, releases.lines_of(result), as_json)
 
 
-def _dry_run(spec: Pipeline, first: int | None, last: int | None, errors: str, *, as_json: bool, late: bool) -> None:
+def _dry_run(
+    spec: Pipeline, first: int | None, last: int | None, errors: str, *, as_json: bool, late: bool, accept_loss: bool
+) -> None:
     from ratchet.operate.replays.release import Trial, left_out_lines, trial_lines, trials
     from ratchet.protocol import row_limits
     from ratchet.spark.engine import session_for
@@ -82,7 +89,7 @@ def _dry_run(spec: Pipeline, first: int | None, last: int | None, errors: str, *
         session = stack.enter_context(session_for(spec, url, preview=True)) if url else None
         reprocess = partial(failing, spec, ledger_url=ledger.url, endpoints=endpoints(spec), spark=session)
         reports = row_limits.ask(spec, partial(connection_of, spec))
-        for trial in trials(ledger, spec, reprocess, first, last, errors, reports, late=late):
+        for trial in trials(ledger, spec, reprocess, first, last, errors, reports, late=late, accept_loss=accept_loss):
             lines = trial_lines(trial) if isinstance(trial, Trial) else left_out_lines(spec.name, [trial])
             results += [trial] if isinstance(trial, Trial) else []
             reporter.step()

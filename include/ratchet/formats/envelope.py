@@ -226,7 +226,7 @@ class Envelope:
         beside: Mapping[str, frozenset[str]] = {**decoded.beside, **(key.beside or {})}
         if self._types is not None:
             # Both decoder errors and field names can contain private data.
-            errors = {at: _private_error(text, self._types) for at, text in errors.items()}
+            errors = {at: private_error(text, self._types) for at, text in errors.items()}
             beside = dict.fromkeys(beside, frozenset[str]())
         rows, parents, deleted = self._rows(decoded, present, values, errors)
         record = _record(batch)
@@ -381,7 +381,7 @@ def needs_whole_key(spec: Pipeline) -> bool:
     return bool(checked_sources(spec))
 
 
-def _private_error(error: str, types: Mapping[str, object]) -> str:
+def private_error(error: str, types: Mapping[str, object]) -> str:
     """Remove record content, including field names, from an error."""
     for constant in (TRUNCATION, f"the key: {UNDECLARED}"):
         if error.startswith(constant):

@@ -1,10 +1,14 @@
-"""The facts about a committed slice that its replay is compared with."""
+"""The facts about a committed slice that its replay or release is compared with."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
+
+from ratchet.spec.source import Topic
+from ratchet.spec.stored_formats import from_json
 
 Routes = Mapping[str, Mapping[str, Any]]
 """The stored `value`, `key` and `sinks` of a code version, by topic."""
@@ -28,6 +32,20 @@ class Commit:
     columns: Mapping[str, Mapping[str, str]]
     decoder_version: int
 
+    def source(self, topic: str, current: Topic, connections: Collection[str]) -> Topic | None:
+        """Return `current` with the formats that read the topic, or None if they are unrecorded or unavailable."""
+        if route := route_of(self.routes or {}, topic):
+            with suppress(LookupError):
+                formats = {part: from_json(route[part], getattr(current, part)) for part in ("value", "key")}
+                earlier = current.model_copy(update=formats)
+                return earlier if set(earlier.connections) <= set(connections) else None
+        return None
+
+    def renames(self, sinks: Collection[str]) -> dict[str, str]:
+        """Map the name of each column of these sinks that was renamed since to its current name."""
+        names = ((ddl.partition(" ")[0], name) for sink in sinks for name, ddl in self.columns.get(sink, {}).items())
+        return {old: new for old, new in names if old != new}
+
 
 @dataclass(frozen=True)
 class Baseline:
@@ -39,3 +57,5 @@ class Baseline:
     """The slice's writers in that commit, by sink."""
     has_erased_records: bool = False
     """Whether the result includes records that have been erased since."""
+    replaced: tuple[Commit, ...] = ()
+    """The other code versions since the last accepted loss. A dead letter can have a field that only they read."""

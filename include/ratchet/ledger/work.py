@@ -262,7 +262,7 @@ class SliceWork:
     cutoff: Cutoff | None = None
     exempt_key_fields: ExemptKeyFields = field(default_factory=dict[str, Sequence[str]])
     baseline: Baseline | None = None
-    """The result that a replay replaces, unless the operator accepts losses."""
+    """The result that a replay replaces or a release extends, unless the operator accepts losses."""
     kept: Manifest | None = None
     """The kept records to read instead of Kafka."""
     keeps: bool = False

@@ -108,16 +108,24 @@ def _routes(pipeline: Param, hashes: Param) -> Executable:
 def baseline(conn: Connection, spec: Pipeline, txid: int, slice_number: int) -> Baseline | None:
     """Describe the visible result of a slice, or return None if its transaction has none."""
     rows: list[Transaction] = []
+    replaced: dict[str, Transaction] = {}
     for row in Transaction.all(_commits(conn, spec.name, txid)):
-        rows = [row] if row.releases is None else [*rows, row]
+        if row.releases is None:
+            replaced = {} if row.may_lose_values else replaced | {each.code_hash: each for each in rows}
+            replaced.pop(row.code_hash, None)
+            rows = []
+        rows.append(row)
     if not rows:
         return None
-    known = load(conn, spec.name, {row.code_hash for row in rows})
-    commits = (Commit(known.get(row.code_hash), _columns(conn, spec, row), row.decoder_version) for row in rows)
+    known = load(conn, spec.name, {*replaced, *(row.code_hash for row in rows)})
+    visible, earlier = (
+        tuple(Commit(known.get(row.code_hash), _columns(conn, spec, row), row.decoder_version) for row in some)
+        for some in (rows, replaced.values())
+    )
     drift, votes = _vote(conn, spec.name, txid, rows[0].epoch, slice_number).first() or (None, None)
     writers = {sink: vote.get("writers", ()) for sink, vote in cast("dict[str, Any]", votes or {}).items()}
     return Baseline(
-        tuple(commits), tuple(drift or ()), writers, bool(record_erasures.outdated(conn, spec.name, txid, txid))
+        visible, tuple(drift or ()), writers, bool(record_erasures.outdated(conn, spec.name, txid, txid)), earlier
     )
 
 

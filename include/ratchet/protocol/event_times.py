@@ -38,6 +38,8 @@ def vote_of(
 ) -> dict[str, Any] | None:
     """Return the stored form of a slice's event times. It names the column, which is outside the code hash."""
     vote: dict[str, Any] = {"column": column and column.name, "definition": column and column.definition}
+    if column:
+        vote["formats"] = column.formats
     if close:
         vote["periods"] = {"column": close.column, "spans": period_spans}
     return {**vote, "spans": spans} if column or close else None
@@ -45,7 +47,9 @@ def vote_of(
 
 def _is_measured(column: EventColumn) -> ColumnElement[bool]:
     """Return whether a slice's job has measured this column."""
-    return slices.c.event_times.contains({"column": column.name, "definition": column.definition}).is_(True)
+    vote = slices.c.event_times
+    decodes_the_same = (slices.c.dead_letters == 0) | vote.contains({"formats": column.formats})
+    return (vote.contains({"column": column.name, "definition": column.definition}) & decodes_the_same).is_(True)
 
 
 def vote_may_overlap(column: EventColumn, period: Period) -> ColumnElement[bool]:
@@ -57,26 +61,29 @@ def vote_may_overlap(column: EventColumn, period: Period) -> ColumnElement[bool]
 
 def record_commit(conn: Connection, column: EventColumn | None, row: Transaction) -> None:
     """Store the event times of a commit."""
-    s, votes = slices.c, list[Spans | None]()
+    s, votes, has_dead_letters = slices.c, list[Spans | None](), False
     if column:
         epoch = s.pipeline == row.pipeline, s.txid == row.txid, s.epoch == row.epoch
         measured = case((_is_measured(column), s.event_times["spans"]))
-        votes += conn.scalars(select(measured).where(*epoch, s.records > 0))
+        for vote, dead_letters in conn.execute(select(measured, s.dead_letters).where(*epoch, s.records > 0)):
+            votes.append(vote)
+            has_dead_letters |= bool(dead_letters)
     is_measured = column is not None and None not in votes
     if row.releases is not None:
         # The released records may have had no usable value when the other rows were stored.
         others = update(event_ranges).where(_E.pipeline == row.pipeline, _E.txid == row.txid)
-        others = others.where(~is_of(column)) if column and is_measured else others
+        others = others.where(_E.time_column != column.name) if column and is_measured else others
         conn.execute(others.values(coverage=Coverage.PARTIAL))
     if column:
         spans = merged(span for vote in votes for span in vote or ())
         is_whole = is_measured and row.releases is None
         coverage, revision = (Coverage.COMPLETE, row.revision) if is_whole else (Coverage.PARTIAL, None)
-        widen(conn, row.pipeline, column.name, column.definition, [EventRange(row.txid, spans, coverage, revision)])
+        definition = column.definition_for(has_dead_letters=is_whole and has_dead_letters)
+        widen(conn, row.pipeline, column.name, definition, [EventRange(row.txid, spans, coverage, revision)])
 
 
 def is_of(column: EventColumn) -> ColumnElement[bool]:
-    return (_E.time_column == column.name) & (_E.definition == column.definition)
+    return (_E.time_column == column.name) & _E.definition.in_([column.definition, column.formats])
 
 
 def has_row(*conditions: ColumnElement[bool]) -> Exists:

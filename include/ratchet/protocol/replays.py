@@ -286,7 +286,17 @@ def begin_next(
 def _begin(conn: Connection, spec: Pipeline, line: Line, entry: Replay, run: Run, retained: RetainedOffsets) -> Claim:
     if entry.releases is None:
         return begin_replay(conn, spec, line, entry.txid, run, entry, retained)
-    return release(conn, spec, line, entry.txid, run, entry.releases, asked_code=entry.code_hash, late=entry.late)
+    return release(
+        conn,
+        spec,
+        line,
+        entry.txid,
+        run,
+        entry.releases,
+        asked_code=entry.code_hash,
+        late=entry.late,
+        accept_loss=entry.accept_loss,
+    )
 
 
 def begin_replay(

@@ -76,6 +76,7 @@ def release(
     *,
     asked_code: str | None = None,
     late: bool = False,
+    accept_loss: bool = False,
 ) -> Claim:
     """Begin a release of the dead letters of a transaction whose errors contain a text, as `revise` does a revision.
 
@@ -84,7 +85,7 @@ def release(
     applied, number = Eligibility(conn, spec, line).check_release(txid, errors)
     original = read_transaction(conn, spec.name, txid)
     why = f"releases {counted(number, 'dead letter')} of transaction {txid}"
-    row = _open(conn, spec, run, original, why, asked_code, errors, late=late)
+    row = _open(conn, spec, run, original, why, asked_code, errors, late=late, accept_loss=accept_loss)
     cut_letters(conn, line, row, applied.epoch, errors)
     return row.token
 

@@ -122,7 +122,7 @@ def _by_event_time(
     t, e = transactions.c, event_ranges.c
     in_period = e.time_column == column.name, overlaps_period(period)
     # A preview may have scanned with a definition that was never deployed.
-    overlaps = event_times.has_row(*in_period, (e.definition == column.definition) | e.revision.is_not(None))
+    overlaps = event_times.has_row(*in_period, event_times.is_of(column) | e.revision.is_not(None))
     overlaps |= event_times.is_lost(column) & event_times.has_row(*in_period)
     is_old = event_times.is_lost(column) & (t.txn_time + spec.max_future < period.start)
     query = (

@@ -255,7 +255,7 @@ def _count_try(pipeline: Param, txid: Param, epoch: Param, number: Param, nonce:
 def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow) -> SliceWork:
     source = source_of(conn, row.pipeline, row.txid)
     topics = topic_rows.of_source(conn, row.pipeline, source)
-    is_checked = row.revision and row.releases is None and row.state == State.OPEN and not row.may_lose_values
+    is_checked = row.revision and row.state == State.OPEN and not row.may_lose_values
     # All slices of an epoch follow the rules with which it began.
     is_strict = row.state == State.OPEN and row.decoder_version == key_exemptions.STRICT_DECODER
     manifest = keeping.manifest_to_read(conn, row)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import pyarrow as pa
-from sqlalchemy import select
+from sqlalchemy import Connection, select
 
 from ratchet.ledger import letters
 from ratchet.ledger.connection import Ledger
@@ -48,21 +48,25 @@ class Letters:
 
     def read(self, ranges: Sequence[OffsetRange]) -> Iterator[pa.RecordBatch]:
         """Yield the dead letters in these ranges, ordered by partition and offset. Raises LedgerUnreachable."""
+        with Ledger(self.ledger_url, name="ratchet letters") as ledger, ledger.snapshot() as conn:
+            yield from self.read_from(conn, ranges)
+
+    def read_from(self, conn: Connection, ranges: Sequence[OffsetRange]) -> Iterator[pa.RecordBatch]:
+        """Like `read`, on the caller's connection."""
         c = dead_letter_deltas.c
         query = select(c._partition, c._offset, c.timestamp, c.key, c.value, c.headers)
         query = query.where(*letters.taken(self.pipeline, self.txid, self.errors), letters.within(ranges))
-        with Ledger(self.ledger_url, name="ratchet letters") as ledger, ledger.snapshot() as conn:
-            result = conn.execute(query.order_by(c._partition, c._offset), execution_options={"yield_per": _FETCH_ROWS})
-            buffered: list[tuple[Any, ...]] = []
-            size = 0
-            for row in result:
-                buffered.append((*row[:5], _headers(row.headers)))
-                size += sum(len(cell) for cell in row[3:] if cell is not None)
-                if len(buffered) == _ROWS or size >= _BYTES:
-                    yield _batch(buffered)
-                    buffered, size = [], 0
-            if buffered:
+        result = conn.execute(query.order_by(c._partition, c._offset), execution_options={"yield_per": _FETCH_ROWS})
+        buffered: list[tuple[Any, ...]] = []
+        size = 0
+        for row in result:
+            buffered.append((*row[:5], _headers(row.headers)))
+            size += sum(len(cell) for cell in row[3:] if cell is not None)
+            if len(buffered) == _ROWS or size >= _BYTES:
                 yield _batch(buffered)
+                buffered, size = [], 0
+        if buffered:
+            yield _batch(buffered)
 
 
 def letters_of(work: SliceWork, ledger_url: str) -> Letters | None:

@@ -67,7 +67,7 @@ class Intake:
     event_column: EventColumn | None = None
     close: Periods | None = None
     replay: SliceWork | None = None
-    """The slice, if its records are compared with the result that it replaces."""
+    """The slice, if its records are compared with what earlier formats read."""
     kept: KeptSource | None = None
     """The kept records that are read instead of Kafka."""
     keeps: bool = False
@@ -199,6 +199,13 @@ class Intake:
             tally.opened(opened)
             yield opened
 
+    def tally(self, inputs: Iterator[pa.RecordBatch]) -> Tally:
+        """Decode a task's records, and return only their statistics."""
+        tally = Tally()
+        for _ in self.opened(inputs, tally):
+            pass
+        return tally
+
     def decode(self, batches: Iterator[pa.RecordBatch], tally: Tally | None = None) -> Iterator[Opened]:
         """Decode batches, and add a replay's losses to `tally`. With routes, each result has only one topic."""
         routes, tally = self.routes, tally or Tally()
@@ -238,7 +245,16 @@ class Intake:
         def envelope(topic: Topic) -> Envelope:
             return replace(self, topic=topic, private=False, repeat_value=False, sinks=())._envelope()
 
-        assert self.replay is not None, "only a replay is compared"
+        def lenient_envelope(topic: Topic) -> Envelope:
+            return Envelope(
+                topic,
+                endpoints=self.servers.endpoints,
+                topics_of=self._topic_names,
+                was_committed=True,
+                repeat_value=False,
+            )
+
+        assert self.replay is not None, "only a revision is compared"
         unused = self.deletions.unused if self.deletions else ()
         return Comparison(
             self.replay,
@@ -247,6 +263,7 @@ class Intake:
             self.servers.endpoints,
             unused,
             envelope,
+            lenient_envelope,
             dead_letters,
             has_transform=self.has_transform,
         )

@@ -148,7 +148,10 @@ def failing(
     found: Counter[str] = Counter()
     with provided(spec, endpoints), explained(_where(spec, works[0]), _transform(spec), lambda: None, spec.private):
         for work in works:
-            dead = _given(spark, spec, work, Servers({}, endpoints), ledger_url).get(DEAD_LETTERS)
+            _check_losses(spark, spec, work, Servers({}, endpoints), ledger_url)
+            dead = _given(spark, spec, replace(work, baseline=None), Servers({}, endpoints), ledger_url).get(
+                DEAD_LETTERS
+            )
             counts = [] if dead is None else dead.groupBy("error").count().collect()
             found.update({row["error"]: row["count"] for row in counts})
     return dict(found)
@@ -221,14 +224,19 @@ def _again(
             explained(_where(spec, works[0]), _transform(spec), check, spec.private),
         ):
             for work in filter(_is_to_be_read, works):
-                if work.baseline:
-                    renewed = replace(work, ledger_url=iam.renewed(work.ledger_url))
-                    tally = tally_of(spec, *_intake(spark, spec, renewed, servers))
-                    report.check(work, tally.losses, tally.drift)
+                _check_losses(spark, spec, work, servers)
                 for name, rows in _given(spark, spec, replace(work, baseline=None), servers).items():
                     found[name].append(rows)
             yield {name: reduce(DataFrame.unionByName, rows) for name, rows in found.items() if rows}
         check()
+
+
+def _check_losses(spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers, ledger_url: str = "") -> None:
+    """Raise ReplayLoss in a dry run if the slice's job would."""
+    if work.baseline:
+        renewed = replace(work, ledger_url=iam.renewed(work.ledger_url))
+        tally = tally_of(spec, *_intake(spark, spec, renewed, servers, iam.renewed(ledger_url)))
+        report.check(work, tally.losses, tally.drift)
 
 
 def _kafka(

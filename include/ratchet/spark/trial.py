@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 import pyarrow as pa
 from pyspark.sql import SparkSession
@@ -14,6 +15,7 @@ from ratchet.source.letters import letters_of
 from ratchet.spark import slice as slices
 from ratchet.spark import worker_lane
 from ratchet.spark.intake import Intake, parts_of
+from ratchet.spark.losses import report
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.transforms.kinds import spark_reason
@@ -43,6 +45,8 @@ def failing(
         letters, servers = letters_of(work, ledger_url), Servers({}, endpoints)
         intake = Intake.of(spec, work.topics, servers, parts, letters).for_work(work)
         numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
-        for batch in worker_lane.SinkRowsTask(spec, intake, work, DEAD_LETTERS)(iter([numbers])):
+        if work.baseline:
+            report.check(work, intake.tally(iter([numbers])).losses, ())
+        for batch in worker_lane.SinkRowsTask(spec, replace(intake, replay=None), work, DEAD_LETTERS)(iter([numbers])):
             errors.update(batch.column("error").to_pylist())
     return dict(errors)

@@ -3,31 +3,49 @@
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from ratchet.spec.locations import locations_of, options_of
 from ratchet.spec.source import Topic
 from ratchet.spec.types import Date, Timestamp
 
 
 @dataclass(frozen=True)
 class EventColumn:
-    """`definition` is a hash of the declarations that decide the column's values. `timezone` applies to dates."""
+    """The column, and the hashes under which its times are stored. `timezone` applies to dates."""
 
     name: str
     definition: str
+    """Covers the column's type, its locations in a record and the options of its format."""
+    formats: str
+    """Also covers the other columns, which decide whether a record can be decoded at all."""
     timezone: str
 
     @classmethod
     def of(cls, name: str, sources: Sequence[Topic], timezone: str) -> EventColumn:
-        parts = sorted(
-            f"{source.title if len(sources) > 1 else ''} {column.type} {' '.join(map(str, column.sources))} "
-            f"{timezone if isinstance(column.type, Date) else ''}"
-            for source in sources
-            for column in source.columns
-            if column.name == name
-        )
-        return cls(name, hashlib.sha256("\n".join(parts).encode()).hexdigest()[:16], timezone)
+        own, others = dict[str, object](), dict[str, object]()
+        for source in sources:
+            title = source.title if len(sources) > 1 else ""
+            for column in (each for each in source.columns if each.name == name):
+                declared = source.key if column in source.key_columns else source.value
+                zone = timezone if isinstance(column.type, Date) else ""
+                own[title] = str(column.type), zone, locations_of(source, column), options_of(declared)
+                options = options_of(source.value), options_of(source.key), source.tombstones, source.ignored_key_fields
+                others[title] = [*map(str, source.columns)], options
+        return cls(name, _digest(own), _digest([own, others]), timezone)
+
+    def definition_for(self, *, has_dead_letters: bool) -> str:
+        """Return the hash under which a transaction's times stay valid.
+
+        A record that cannot be decoded counts by its Kafka timestamp, until any change of the format makes it readable.
+        """
+        return self.formats if has_dead_letters else self.definition
+
+
+def _digest(document: object) -> str:
+    return hashlib.sha256(json.dumps(document, sort_keys=True).encode()).hexdigest()[:16]
 
 
 def event_time_problems(name: str, sources: Sequence[Topic]) -> Iterator[str]:

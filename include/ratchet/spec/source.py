@@ -34,6 +34,11 @@ _MOST_PARTITIONS, _MOST_OFFSETS = 1_000_000, 2**63
 _MOST_TOPICS = 2_000
 _NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
+Location = tuple[str | int, ...]
+"""The names and positions that lead to a field of a record."""
+WHOLE: Location = (-1,)
+"""The location of a whole value or key that is read as one field."""
+
 DECODER_VERSION = 5
 """Stored with each epoch. Raise it when a decoder's rows or errors change, and add a ledger revision in the same
 release, so that older processes cannot vote in a newer epoch."""
@@ -77,6 +82,10 @@ class DeclaredFormat(Declaration, ABC, frozen=True):
                 "with Bytes(…) in a second pipeline"
             )
         return given
+
+    def locate_field(self, column: Column, path: FieldPath) -> Location:
+        """Return the location of one of a column's sources. A format that reads by position returns that position."""
+        return path.names
 
     @property
     def documents(self) -> tuple[str, ...]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping, Sequence
+import warnings
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from datetime import datetime
@@ -91,6 +92,7 @@ class Sandbox:
         self._first_rules: dict[str, str] = {}
         self._runs = count(1)
         self._newest_event: dict[str, Any] | None = None
+        self._warn: Callable[[str], None] | None = None
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
@@ -137,6 +139,9 @@ class Sandbox:
 
         Other `records`, as many as it had, stand in for a corrected transform, and imply `accept_loss`. They also
         replace its kept records.
+
+        If a column becomes null and both its earlier and its current field occur, this warns that a real replay needs
+        `--accept-loss`. Other losses raise ReplayLoss.
         """
         offsets, records = self._offsets.get(txid, []), None if records is None else _listed(records)
         if records is not None and offsets and len(records) != len(offsets):
@@ -151,12 +156,12 @@ class Sandbox:
         if records is not None:
             with self._ledger.begin() as conn:
                 kept.delete(conn, self.spec.name, txid)
-        self._run_all()
+        self._run_revision()
 
-    def release(self, txid: int, *, late: bool = False) -> None:
-        """Process a transaction's dead letters again, or with `late` load its late records."""
-        release.ask(self._ledger, self.spec, txid, txid, "", "a test", _WHO, late=late)
-        self._run_all()
+    def release(self, txid: int, *, late: bool = False, accept_loss: bool = False) -> None:
+        """Process a transaction's dead letters again, or with `late` load its late records. See `replay` for losses."""
+        release.ask(self._ledger, self.spec, txid, txid, "", "a test", _WHO, late=late, accept_loss=accept_loss)
+        self._run_revision()
 
     def close_periods(self, now: datetime) -> dict[str, Any] | None:
         """Close the periods that are due at `now`, and return the `extra` of the asset event, if there is one."""
@@ -196,6 +201,16 @@ class Sandbox:
         if self._first_rules.setdefault(source.title, source.rule) != source.rule or source.begin == "unread":
             return route
         return route.model_copy(update={"source": source.model_copy(update={"begin": "earliest"})})
+
+    def _run_revision(self) -> None:
+        messages: list[str] = []
+        self._warn = messages.append
+        try:
+            self._run_all()
+        finally:
+            self._warn = None
+        for message in messages:
+            warnings.warn(message, stacklevel=3)
 
     def _run_all(self) -> None:
         if any(sink.is_direct and sink.destinations[0].is_log for sink in self.spec.sinks):
@@ -247,7 +262,7 @@ class Sandbox:
         into = Into(self.url, work.token, work.ranges, work.relations, work.source, self.spec.private, stagings)
         with Writer(into, Tag(0, 0), sinks) as writer:
             batch = self._read(work, tally, writer)
-            check_losses(self.spec, work, batch, self._endpoints)
+            check_losses(self.spec, work, batch, self._endpoints, self._warn)
             endpoints, find_schemas = with_kept_schemas(work, self._endpoints, tally)
             outputs = outputs_of(self.spec, batch, work.txn_time, None, endpoints, None, work, tally)
             find_schemas(batch)

@@ -9,7 +9,7 @@ from pydantic import Field, InstanceOf, SerializeAsAny, model_validator
 
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.columns import Column, FieldPath, parse_columns
-from ratchet.spec.source import DeclaredFormat
+from ratchet.spec.source import DeclaredFormat, Location
 
 _ATTRIBUTE = re.compile("[a-z0-9]+")
 _DATA = ("data", "data_base64")
@@ -78,6 +78,11 @@ class CloudEvents(Format, frozen=True):
     @property
     def corrected_in(self) -> int:
         return 1 if self.data is None else self.data.corrected_in
+
+    def locate_field(self, column: Column, path: FieldPath) -> Location:
+        if self.data is not None and column in self.data.fields:
+            return "data", *self.data.locate_field(column, path)
+        return path.names
 
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.cloudevents.decoder import CloudEventsDecoder

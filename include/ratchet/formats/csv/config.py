@@ -7,7 +7,8 @@ from typing import ClassVar, Literal
 from pydantic import Field, field_validator, model_validator
 
 from ratchet.formats.port import Format
-from ratchet.spec.columns import FieldPath
+from ratchet.spec.columns import Column, FieldPath
+from ratchet.spec.source import Location
 
 
 class CsvConfig(Format, frozen=True):
@@ -74,6 +75,13 @@ class CsvConfig(Format, frozen=True):
     @property
     def corrected_in(self) -> int:
         return 2 if self.header else 1
+
+    def locate_field(self, column: Column, path: FieldPath) -> Location:
+        if self.header:
+            return path.names
+        names = [each.name for each in self.written] if self.names is None else split(self.names)
+        # A declaration that is inferred from a sink can have other names.
+        return (names.index(path.names[0]),) if path.names[0] in names else path.names
 
     def count_rows(self, value: bytes) -> int:
         from ratchet.formats.measures import csv_lines

@@ -8,6 +8,7 @@ from pydantic import field_validator
 
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.columns import Column, FieldPath, parse_columns
+from ratchet.spec.source import WHOLE, Location
 from ratchet.spec.types import Binary
 
 
@@ -30,6 +31,9 @@ class Text(Format, frozen=True):
     def one_row(self) -> bool:
         return True
 
+    def locate_field(self, column: Column, path: FieldPath) -> Location:
+        return WHOLE
+
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.raw.decoder import RawDecoder
 
@@ -51,6 +55,9 @@ class Bytes(Format, frozen=True):
     @property
     def one_row(self) -> bool:
         return True
+
+    def locate_field(self, column: Column, path: FieldPath) -> Location:
+        return WHOLE
 
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.raw.decoder import RawDecoder

@@ -7,14 +7,14 @@ from dataclasses import dataclass, replace
 
 from sqlalchemy import Connection
 
-from ratchet.errors import IllegalMove, NotRevisable, Refused, TransformError
+from ratchet.errors import IllegalMove, NotRevisable, Refused, ReplayLoss, TransformError
 from ratchet.ledger import letters
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.cutoff import LATE
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import SliceWork, counted
-from ratchet.protocol import replays, row_limits
+from ratchet.protocol import code_versions, replays, row_limits
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.votes import work_of
 from ratchet.sinks.schema import validation
@@ -115,11 +115,13 @@ def ask(
     *,
     dry_run: bool = False,
     late: bool = False,
+    accept_loss: bool = False,
 ) -> Released:
     """Queue a release of the dead letters in transactions `first` to `last` whose error contains `errors`.
 
     Later runs process the releases. Raises NotRevisable, and queues nothing, if no dead letter can be released.
-    `late` selects the late records instead, and admits them to their closed periods.
+    `late` selects the late records instead, and admits them to their closed periods. `accept_loss` skips the loss
+    check.
     """
     errors = LATE if late else errors
     released: dict[int, int] = {}
@@ -132,7 +134,7 @@ def ask(
             line = lock_pipeline(conn, spec.name)
             assert line is not None, "it has dead letters"
             wanted, refused = _releasable(conn, spec, line, part, errors)
-            queued = replays.enqueue(conn, spec, wanted, who, reason, errors)
+            queued = replays.enqueue(conn, spec, wanted, who, reason, errors, accept_loss=accept_loss)
             if late:
                 queued = replays.admit_late(conn, spec.name, list(wanted), who, reason)
             waiting = replays.waiting(conn, spec.name)
@@ -154,6 +156,7 @@ def trials(
     reports: row_limits.Reports | None = None,
     *,
     late: bool = False,
+    accept_loss: bool = False,
 ) -> Iterator[Trial | tuple[int, str]]:
     """Preview each transaction's release with the current code, without writing anything.
 
@@ -168,12 +171,16 @@ def trials(
                 applied, number = _check(conn, spec, line, txid, errors)
                 limits = row_limits.for_release(conn, spec, reports)
                 works = [replace(work, releases=errors, limits=limits) for work in work_of(conn, spec, applied)]
+                if not accept_loss:
+                    works = [
+                        replace(w, baseline=code_versions.baseline(conn, spec, txid, w.token.slice)) for w in works
+                    ]
         except NotRevisable as error:
             yield txid, _skip_reason(spec, txid, error)
             continue
         try:
             trial = Trial(txid, number, failing([replace(work, cutoff=None) for work in works] if late else works))
-        except (Refused, TransformError) as error:
+        except (Refused, ReplayLoss, TransformError) as error:
             trial = Trial(txid, number, {}, str(error))
         yield trial
 

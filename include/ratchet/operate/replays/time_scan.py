@@ -28,10 +28,12 @@ from ratchet.operate.replays.schemas import endpoints_for
 from ratchet.protocol import event_times, offline
 from ratchet.protocol.time_ranges import has_range
 from ratchet.source.kafka import Kafka
+from ratchet.source.letters import Letters
 from ratchet.source.range_times import Owners, Times, coalesce
-from ratchet.spark.record_times import kept_times, times_by_txid
+from ratchet.spark.record_times import dead_letter_spans, kept_times, times_by_txid
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.endpoint import Endpoint
+from ratchet.values.time_spans import Spans
 
 BATCH_TRANSACTIONS, BATCH_OFFSETS = 1_000, 5_000_000
 """Results are stored after this much work, rounded up to a whole transaction."""
@@ -99,13 +101,6 @@ def _is_missing(conn: Connection, spec: Pipeline, period: Period | None = None) 
     ]
 
 
-def _event_range(source: Input, times: Times | None) -> EventRange:
-    # A faulty format would otherwise date loaded records by their Kafka timestamps, permanently.
-    if times is None or (source.records is not None and times.undecodable > source.dead_letters):
-        return EventRange(source.txid, (), Coverage.LOST)
-    return EventRange(source.txid, times.spans, Coverage.COMPLETE)
-
-
 def _first_batch(missing: list[Input]) -> list[Input]:
     before = accumulate((each.offsets for each in missing), initial=0)
     return [each for each, offsets in zip(missing, before, strict=False) if offsets < BATCH_OFFSETS]
@@ -156,7 +151,7 @@ class _Scan:
         if self._kafka is None:
             batch = _first_batch(missing)
             times = {each.txid: own for each in batch if (own := self._read_kept(conn, topics, each))}
-            self._store(conn, [each for each in batch if each.txid in times], times)
+            self._store(conn, topics, [each for each in batch if each.txid in times], times)
             return batch[-1].txid if batch else txids[-1]
         select_retained = partial(generation.retained, self._kafka)
         retained = select_retained(missing)
@@ -170,7 +165,9 @@ class _Scan:
             return txids[0] - 1
         complete = [each for each in select_retained(batch) if self._is_complete(each, times[each.txid])]
         last = txids[-1] if batch == retained else batch[-1].txid
-        self._store(conn, [each for each in missing if each.txid <= last], {c.txid: times[c.txid] for c in complete})
+        self._store(
+            conn, topics, [each for each in missing if each.txid <= last], {c.txid: times[c.txid] for c in complete}
+        )
         self._unknown += txids.index(last) + 1 - len(complete)
         return last
 
@@ -205,11 +202,38 @@ class _Scan:
             return not self._spec.source.compacted or times.records == missing.offsets
         return times.records == missing.records
 
-    def _store(self, conn: Connection, scanned: Sequence[Input], times: Mapping[int, Times]) -> None:
+    def _event_ranges(
+        self, conn: Connection, topics: Topics, scanned: Sequence[Input], times: Mapping[int, Times]
+    ) -> dict[str, list[EventRange]]:
+        """Group the results by the definition under which they are stored."""
+        ranges: dict[str, list[EventRange]] = {}
+        if self._column is None:
+            return ranges
+        for source in scanned:
+            own = times.get(source.txid)
+            # A faulty format would date loaded records by their Kafka timestamps.
+            if own is None or (source.records is not None and own.undecodable > source.dead_letters):
+                result = EventRange(source.txid, self._read_dead_letters(conn, topics, source), Coverage.LOST)
+            else:
+                result = EventRange(source.txid, own.spans, Coverage.COMPLETE)
+            rejected = source.dead_letters if own is None else own.undecodable
+            ranges.setdefault(self._column.definition_for(has_dead_letters=rejected > 0), []).append(result)
+        return ranges
+
+    def _read_dead_letters(self, conn: Connection, topics: Topics, source: Input) -> Spans:
+        """Date a transaction's dead letters, which the ledger has even if its other records are gone."""
+        if not (source.dead_letters and source.ranges):
+            return ()
+        spec, letters = self._spec, Letters(self._ledger.url, self._spec.name, source.txid, "")
+        endpoints = endpoints_for(conn, spec, source.txid, self._endpoints)
+        return dead_letter_spans(conn, spec, topics, endpoints, letters, source.ranges)
+
+    def _store(self, conn: Connection, topics: Topics, scanned: Sequence[Input], times: Mapping[int, Times]) -> None:
         """Store the results. `times` lacks the transactions whose records are gone."""
         if not (times or self._column):
             return
         name, t = self._spec.name, transactions.c
+        ranges = self._event_ranges(conn, topics, scanned, times)
         # The pipeline may have been pruned during the read, or dropped and started again.
         be_quick(conn)
         lock_pipeline(conn, name)
@@ -219,13 +243,9 @@ class _Scan:
         current = {(row.txid, row.txn_time) for row in conn.execute(query)}
         scanned = [each for each in scanned if (each.txid, each.txn_time) in current]
         if column := self._column:
-            widen(
-                conn,
-                name,
-                column.name,
-                column.definition,
-                [_event_range(each, times.get(each.txid)) for each in scanned],
-            )
+            txids = {each.txid for each in scanned}
+            for definition, some in ranges.items():
+                widen(conn, name, column.name, definition, [each for each in some if each.txid in txids])
         elif rows := [(name, each.txid, own.earliest, own.latest) for each in scanned if (own := times.get(each.txid))]:
             conn.execute(insert(time_ranges).values(rows).on_conflict_do_nothing())
 

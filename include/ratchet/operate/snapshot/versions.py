@@ -85,7 +85,9 @@ def time_ranges_of(
         query = select(e.txid, func.lower(e.times), func.upper(e.times)).where(is_selected(e.txid, txids))
         query = query.where(e.pipeline == pipeline, e.time_column == column.name, e.coverage == Coverage.COMPLETE)
         # The current definition comes last, and replaces the others.
-        rows = conn.execute(query.order_by(e.definition == column.definition, e.revision.nulls_first()))
+        rows = conn.execute(
+            query.order_by(e.definition.in_([column.definition, column.formats]), e.revision.nulls_first())
+        )
         return {txid: TimeRange(earliest, latest, column.name) for txid, earliest, latest in rows}
     c = time_ranges.c
     query = select(c.txid, c.earliest, c.latest).where(c.pipeline == pipeline, is_selected(c.txid, txids))

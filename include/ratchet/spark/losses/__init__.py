@@ -1,1 +1,1 @@
-"""Stops a replay whose decoder would lose or rescale values that were loaded before."""
+"""Stops a replay or release whose decoder would lose or rescale values that an earlier format read."""

@@ -1,44 +1,27 @@
-"""Rebuilds the declaration with which an earlier commit decoded a topic."""
+"""Approximates the declaration of a commit whose formats are not in the ledger."""
 
 from __future__ import annotations
 
 import re
 import sys
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 
 from ratchet.formats.cloudevents import CloudEvents
 from ratchet.formats.connect import KafkaConnect
 from ratchet.formats.debezium import Debezium
-from ratchet.ledger.baseline import Commit, route_of
-from ratchet.spark.losses.fields import Field
+from ratchet.formats.fields import Field
+from ratchet.ledger.baseline import Commit
 from ratchet.spec.columns import Column, FieldPath, parse_columns
 from ratchet.spec.source import DeclaredFormat, Topic
-from ratchet.spec.stored_formats import Declared, from_json
+from ratchet.spec.stored_formats import Declared
 from ratchet.spec.types import is_scalar
-
-
-def recorded(commit: Commit, current: Topic, connections: Collection[str]) -> Topic | None:
-    """Return the declaration in the ledger, or None if it is not there or its decoder is no longer available."""
-    if route := route_of(commit.routes or {}, current.title):
-        with suppress(LookupError):
-            formats = {part: from_json(route[part], getattr(current, part)) for part in ("value", "key")}
-            topic = current.model_copy(update=formats)
-            return topic if set(topic.connections) <= set(connections) else None
-    return None
 
 
 def inferred(commit: Commit, current: Topic, sinks: Collection[str]) -> Topic:
     """Approximate a declaration by assuming that the source had the names and members of the sinks' columns."""
     columns = {name: parse_columns(ddl)[0] for sink in sinks for name, ddl in commit.columns.get(sink, {}).items()}
     return current.model_copy(update={part: _inferred(getattr(current, part), columns) for part in ("value", "key")})
-
-
-def renames(commit: Commit, sinks: Collection[str]) -> dict[str, str]:
-    """Map the name of each sink column that was renamed after the commit to its current name."""
-    names = ((ddl.partition(" ")[0], name) for sink in sinks for name, ddl in commit.columns.get(sink, {}).items())
-    return {old: new for old, new in names if old != new}
 
 
 def stored_names(commits: Sequence[Commit], sinks: Collection[str]) -> set[str]:

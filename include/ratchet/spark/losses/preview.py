@@ -25,10 +25,7 @@ class TallyTask:
 
     @withholding
     def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        tally = Tally()
-        for _ in self.intake.opened(batches, tally):
-            pass
-        yield pa.RecordBatch.from_pydict({"tally": [tally.to_json()]})
+        yield pa.RecordBatch.from_pydict({"tally": [self.intake.tally(batches).to_json()]})
 
 
 def tally_of(spec: Pipeline, intake: Intake, source: DataFrame) -> Tally:

@@ -1,4 +1,4 @@
-"""Describes the losses of a slice, and raises the error that stops its replay."""
+"""Describes the losses of a slice, and raises the error that stops its replay or release."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ from dataclasses import dataclass, replace
 
 from ratchet.errors import ReplayLoss, SpecError
 from ratchet.formats.cloudevents import CloudEvents
+from ratchet.formats.fields import Field
 from ratchet.ledger.baseline import Baseline
+from ratchet.ledger.cutoff import LATE
 from ratchet.ledger.work import SliceWork, counted
-from ratchet.spark.losses.fields import Field
-from ratchet.spec.quoting import python_fragment
+from ratchet.spec.quoting import python_fragment, shell_word
 from ratchet.spec.source import DeclaredFormat
 from ratchet.values.drift import Drift
 
@@ -33,6 +34,8 @@ class Loss:
     total: float = 0
     stored_totals: Sequence[float] = ()
     """The slice's committed sums. The field is read as before if its `total` over all batches is one of them."""
+    has_both_fields: bool = False
+    """Whether the earlier and the current field both occur, so that the change is probably intended."""
 
     @property
     def stops_replay(self) -> bool:
@@ -45,12 +48,21 @@ class Loss:
         return any(0.11 < self.total / each < 1.0 for each in self.stored_totals if each)
 
 
-def absent(old: Field, new: Field) -> Cause:
+def newly_required(name: str) -> Cause:
+    return (
+        f"the required column {name} is missing from records that were loaded without it",
+        f"Declare {name} without `not null` in the format",
+    )
+
+
+def absent(old: Field, new: Field, *, is_rejected: bool = False) -> Cause:
     holder = "it" if old.name == new.name else f"column {old.name}"
-    problem = f"column {new.name} is null where {holder} had a value"
+    problem = f"{'the required ' * is_rejected}column {new.name} is null where {holder} had a value"
     names = dict.fromkeys(map(str, (*new.column.sources, *old.column.sources)))
     constraint = "" if new.column.nullable else " not null"
     declaration = f"{new.column.name} {new.column.type} from {' or '.join(names)}{constraint}"
+    if old.is_positional and new.is_positional and not old.overlaps(new):
+        return problem, "If the older records have their fields in the earlier order, restore that order"
     if old.name != new.name and not old.resembles(new):
         return problem, f"If the columns are unrelated, keep {old.name} in the format"
     if old.members != new.members or len(names) == 1 or not _is_valid(new, declaration):
@@ -101,29 +113,46 @@ def combine_losses(losses: Iterable[Loss]) -> tuple[Loss, ...]:
             is_refuted=known.is_refuted or loss.is_refuted,
             total=known.total + loss.total,
             stored_totals=known.stored_totals or loss.stored_totals,
+            has_both_fields=known.has_both_fields or loss.has_both_fields,
         )
     return tuple(totals.values())
 
 
 def check(work: SliceWork, losses: Sequence[Loss], drift: Sequence[Drift]) -> None:
-    """Raise ReplayLoss if the tasks of a replayed slice have found a loss, or if its drift shows one."""
-    losses = [each for each in losses if each.stops_replay]
+    """Raise ReplayLoss if the tasks of a slice have found a loss, or if its drift shows one."""
+    if losses := confirmed(work, losses, drift):
+        raise ReplayLoss(describe(work, losses))
+
+
+def confirmed(work: SliceWork, losses: Sequence[Loss], drift: Sequence[Drift]) -> list[Loss]:
+    """Return the losses that stand once the whole slice is read."""
     if work.baseline is None:
-        return
-    if work.baseline.has_erased_records:
-        # The committed drift and sums describe other records than the replay has read.
-        losses = [each for each in losses if not each.is_part_of_total]
-    else:
-        losses = losses or list(_vanished(work.baseline, drift))
-    if not (losses := losses[:_LISTED]):
-        return
+        return []
+    losses = [each for each in losses if each.stops_replay]
+    if work.baseline.has_erased_records or work.releases is not None:
+        # The committed drift and sums describe other records than this slice has read.
+        return [each for each in losses if not each.is_part_of_total]
+    return losses or list(_vanished(work.baseline, drift))
+
+
+def describe(work: SliceWork, losses: Sequence[Loss]) -> str:
+    """State the losses, with the likelier remedy first."""
     pipeline, txid = work.token.pipeline, work.token.txid
+    losses = sorted(losses, key=lambda each: each.has_both_fields)[:_LISTED]
     problems = "; ".join(f"{each.problem}, in {counted(each.records, 'record')} ({each.example})" for each in losses)
     remedies = ". ".join(dict.fromkeys(each.remedy for each in losses))
-    raise ReplayLoss(
-        f"{pipeline}: replaying transaction {txid} would lose data: {problems}. {remedies}. To replace the rows "
-        f"anyway, run `ratchet replay {pipeline} --from {txid} --accept-loss --reason …`, first with --dry-run"
-    )
+    if work.releases is None:
+        action, effect, command = "replaying", "replace the rows", f"replay {pipeline} --from {txid}"
+    else:
+        selection = {"": "", LATE: " --late"}.get(work.releases, f" --error {shell_word(work.releases)}")
+        action, effect = "releasing the dead letters of", "load them"
+        command = f"release {pipeline} --from {txid} --to {txid}{selection}"
+    accept = f"run `ratchet {command} --accept-loss --reason …`, first with --dry-run"
+    if all(each.has_both_fields for each in losses):
+        advice = f"Both fields occur in the records. If the change is intended, {accept}. {remedies}"
+    else:
+        advice = f"{remedies}. To {effect} anyway, {accept}"
+    return f"{pipeline}: {action} transaction {txid} would lose data: {problems}. {advice}"
 
 
 def _vanished(baseline: Baseline, drift: Sequence[Drift]) -> Iterator[Loss]:

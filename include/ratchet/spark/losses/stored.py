@@ -40,6 +40,15 @@ class DeadLetters:
         offsets = self._offsets.get(partition)
         return offsets is not None and offsets[offsets.searchsorted(offset, "right") - 1] == offset
 
+    def select(self, rows: pa.RecordBatch) -> pa.RecordBatch:
+        """Return the rows whose records were dead letters."""
+        partitions, offsets = (rows.column(name).to_numpy() for name in ("_partition", "_offset"))
+        mask = np.zeros(len(rows), bool)
+        for partition in self._offsets.keys() & np.unique(partitions).tolist():
+            known = self._offsets[partition]
+            mask |= (partitions == partition) & (known[known.searchsorted(offsets, "right") - 1] == offsets)
+        return rows.filter(pa.array(mask))
+
 
 class StoredSink:
     """The committed result of a slice in one sink.
@@ -49,7 +58,7 @@ class StoredSink:
     """
 
     def __init__(self, work: SliceWork, sink: Sink):
-        assert work.baseline is not None, "only a replay is compared"
+        assert work.baseline is not None, "only a revision is compared"
         self._work, self._sink, self._writers = work, sink, work.baseline.writers.get(sink.name, ())
         committed = {name for commit in work.baseline.commits for name in commit.columns.get(sink.name, ())}
         self.columns = [column for column in sink.declared if column.name in committed]

@@ -13,12 +13,13 @@ import numpy as np
 import pyarrow as pa
 
 from ratchet.formats.envelope import Envelope, Opened
+from ratchet.formats.fields import Field, fields_of
 from ratchet.ledger.baseline import Baseline
 from ratchet.spark.losses import declarations, report
-from ratchet.spark.losses.fields import Field, Usage, fields_of
 from ratchet.spark.losses.positions import Position, positions_of, rows_at
 from ratchet.spark.losses.report import Loss
 from ratchet.spark.losses.stored import Cells, DeadLetters, StoredSink
+from ratchet.spark.losses.usage import Usage
 from ratchet.spec.source import Topic
 from ratchet.spec.types import Integer
 from ratchet.values.drift import Drift

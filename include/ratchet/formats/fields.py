@@ -1,8 +1,8 @@
-"""Pairs the fields of two declarations of a topic, down to the members of nested types."""
+"""The scalar fields that a topic declares, down to the members of nested types."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -12,8 +12,9 @@ import pyarrow.compute as pc
 from ratchet.formats.columnar.arrays import Rows
 from ratchet.formats.connect import KafkaConnect
 from ratchet.formats.debezium import Debezium
-from ratchet.spec.columns import Column, FieldPath
-from ratchet.spec.source import Topic
+from ratchet.spec.columns import Column
+from ratchet.spec.locations import locations_of
+from ratchet.spec.source import Location, Topic
 from ratchet.spec.stored_formats import Declared
 from ratchet.spec.types import Array, Decimal, Floating, Integer, Map, Struct, Type
 
@@ -26,7 +27,7 @@ class Field:
     column: Column
     members: tuple[str, ...]
     type: Type
-    paths: frozenset[tuple[str, ...]]
+    paths: frozenset[Location]
     scale: int | None = None
     """The scale at which Kafka Connect's unscaled integers are read if a record has no schema."""
 
@@ -38,6 +39,10 @@ class Field:
     def is_number(self) -> bool:
         return isinstance(self.type, Integer | Decimal | Floating)
 
+    @property
+    def is_positional(self) -> bool:
+        return any(isinstance(step, int) for path in self.paths for step in path)
+
     def resembles(self, other: Field) -> bool:
         """Whether the types are similar enough for one field to be the other under a new name."""
         return type(self.type) is type(other.type) or (self.is_number and other.is_number)
@@ -45,6 +50,10 @@ class Field:
     def is_read_by(self, others: Sequence[Field]) -> bool:
         prefixes = {path for other in others for path in other.paths}
         return all(any(path[:end] in prefixes for end in range(1, len(path) + 1)) for path in self.paths)
+
+    def overlaps(self, other: Field) -> bool:
+        """Whether a location of one field is, or lies within, a location of the other."""
+        return any(mine[: len(theirs)] == theirs[: len(mine)] for mine in self.paths for theirs in other.paths)
 
     def values(self, rows: pa.RecordBatch) -> tuple[pa.Array, Rows]:
         """Return the values that are not null, and the row number of each."""
@@ -65,67 +74,11 @@ class Field:
         return np.bincount(self.values(rows)[1], minlength=rows.num_rows)
 
 
-@dataclass(frozen=True)
-class Usage:
-    """The columns that a topic's sinks take from the source or the transform."""
-
-    stored: Collection[str]
-    """Those that were stored before."""
-    refilled: Collection[str]
-    """Those that replace stored values in the replay."""
-    added: Collection[str]
-    """Those that have no stored values."""
-    has_transform: bool
-
-    def may_replace(self, removed: Field, added: Field) -> bool:
-        """Whether a null in an added field could take the place of a value that was stored from a removed one."""
-        if added.column.name in (removed.column.name, *self.refilled):
-            return True
-        if self.has_transform:
-            return removed.resembles(added) or added.column.name not in self.added
-        # A null in a required column rejects the whole record.
-        return removed.resembles(added) and (removed.column.name in self.stored or not added.column.nullable)
-
-
-class Changes:
-    """The pairs of an earlier and a current field, by the way in which a value could be lost.
-
-    - `moved`: the current field may replace the earlier one, but does not read all of its locations. Unless a sink's
-      `renames` show which added column replaces a removed one, each is paired with each that it may replace.
-    - `kept`: both read the same location.
-    - `rescaled`: they assume different scales.
-    """
-
-    def __init__(self, earlier: Topic, current: Topic, renames: Mapping[str, str], usage: Usage):
-        before, after = fields_of(earlier), fields_of(current)
-        added = [field for name, field in after.items() if name not in before]
-        self.moved: list[tuple[Field, Field]] = []
-        self.kept: list[tuple[Field, Field]] = []
-        for name, old in before.items():
-            renamed = after.get(".".join((renames.get(old.column.name, ""), *old.members)))
-            # A transform can fill the renamed column from any field that is still declared.
-            if renamed and not (usage.has_transform and old.is_read_by([*after.values()])):
-                (self.kept if old.is_read_by([renamed]) else self.moved).append((old, renamed))
-            elif name in after:
-                (self.kept if old.is_read_by([after[name]]) else self.moved).append((old, after[name]))
-            elif old.is_read_by([*after.values()]):
-                self.kept += [(old, new) for new in added if old.paths & new.paths]
-            else:
-                successors = [new for new in added if usage.may_replace(old, new)]
-                self.moved += [(old, new) for new in sorted(successors, key=lambda new: new.type != old.type)]
-        self.rescaled = [
-            (old, new)
-            for old, new in (*self.kept, *self.moved)
-            if old.paths & new.paths and None not in (old.scale, new.scale) and old.scale != new.scale
-        ]
-
-
 def fields_of(topic: Topic) -> dict[str, Field]:
     fields: dict[str, Field] = {}
-    for part, declared, columns in (("value", topic.value, topic.value.fields), ("key", topic.key, topic.key_columns)):
+    for declared, columns in ((topic.value, topic.value.fields), (topic.key, topic.key_columns)):
         for column in columns:
-            paths = ((part, *each.names) if isinstance(each, FieldPath) else (str(each),) for each in column.sources)
-            for field in _scalars(Field(declared, column, (), column.type, frozenset(paths))):
+            for field in _scalars(Field(declared, column, (), column.type, frozenset(locations_of(topic, column)))):
                 if isinstance(declared, Debezium | KafkaConnect) and declared.decimals == "precise":
                     default = field.type.scale if isinstance(field.type, Decimal) else None
                     field = replace(field, scale=declared.scales.get(column.name, default))
