@@ -152,17 +152,19 @@ def test_schemaless_rows_need_a_deletion_or_a_choice(source):
     source.publish(source.events("bare", "marker"), "marked", sampled=2)
     source.publish(source.events("bare", "tombstone"), "deleted")
     source.publish(source.events("bare", "tombstone"), sampled=2)
-    assert re.findall(r"\.(\w+) is left out.*--sink upsert", source.init(code=3).stderr) == ["t"]
-    paste(source, "shop", source.init("--sink", "upsert").stdout)
+    assert re.findall(r"\.(\w+) → append.*\n.*\n  WARNING.*--sink upsert", source.init().stderr) == ["t"]
+    (source.folder / "shop.py").unlink()
+    source.init("--sink", "upsert")
     assert list(source.tables().values()) == [[{"no": 1, "total": "BOI=", "day": 10}]] * 3
 
 
 @pytest.mark.parametrize("converter", ["json", "bare", "text"])
-def test_events_that_share_a_key_are_all_kept(source, converter):
+@pytest.mark.parametrize("routes", [False, True])
+def test_events_that_share_a_key_are_all_kept(source, converter, routes):
     payments = [{"no": 1, "amount": 5}, {"no": 1, "amount": 7}]
     key = "Struct{no=1}" if converter == "text" else source.encode(converter, KEY, {"no": 1})
     source.publish((key, source.encode(converter, struct(no=INT, amount=INT), each)) for each in payments)
-    output = source.init(routes=False).stderr
+    output = source.init("--yes", routes=routes).stderr
     assert source.table() == payments
     assert "WARNING" in output and "--sink append" in output
 
@@ -214,7 +216,6 @@ def test_a_chosen_key_must_be_the_scalar_key(source):
     ("events", "reason", "has_rows"),
     [
         (lambda source: source.events(key="Struct{{no={}}}".format), "key.converter", True),
-        (lambda _: [("Struct{no=1}", {"no": 1})], "key.converter", False),
         (lambda source: source.events(style="marker", key=lambda _: None), "message.key.columns", True),
         (lambda source: source.events(key=lambda _: b"\0\0\0\0\1\2"), "--registry", True),
         (lambda source: source.events(key=lambda _: b"\0\0\0\0\1\0\x08\1"), "by hand", True),

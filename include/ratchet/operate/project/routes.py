@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from itertools import chain, count
 from os.path import commonprefix
 
@@ -15,6 +16,7 @@ from ratchet.operate.project.review import check_compaction
 from ratchet.operate.project.sampling import json_objects, suggest
 from ratchet.operate.project.scaffold import STANDARD_IMPORTS, Draft
 from ratchet.operate.project.settings import setting_lines
+from ratchet.operate.project.shapes import MAY_BE_EVENTS
 from ratchet.operate.project.topic_sample import Choices, Sample
 from ratchet.spec.declaration import LONGEST_ENDING, LONGEST_NAME
 from ratchet.spec.quoting import printable
@@ -49,7 +51,13 @@ def draft_route(pipeline: str, table: str, sample: Sample, choices: Choices) -> 
     if inferred.columns is None:
         raise SettingsError(" ".join(inferred.notes) or "Its values are not JSON objects. Write its route by hand.")
     if inferred.doubt and choices.sink != "append":
-        raise SettingsError(inferred.doubt)
+        if inferred.doubt not in MAY_BE_EVENTS:
+            raise SettingsError(inferred.doubt)
+        warning = (
+            f"WARNING: this route gets an Append, which is no mirror. {inferred.doubt} Before you run init again, "
+            "remove the route, or the spec if it has no other."
+        )
+        inferred = replace(inferred, notes=(warning, *inferred.notes))
     check_compaction(sample, inferred)
     if (inferred.is_table or choices.sink == "upsert") and not inferred.key:
         raise SettingsError(inferred.keys.problem or "Its values are not single rows. Write its route by hand.")

@@ -19,6 +19,9 @@ AMBIGUOUS = (
     "The values repeat the Kafka key, but nothing in the sample shows whether they are a table's rows or separate "
     "events. Pass --sink upsert to keep the latest row of each key, or --sink append to keep every record."
 )
+_UNSPLIT_KEYS = f"{STRUCT_KEYS} {AS_LOG}"
+MAY_BE_EVENTS = AMBIGUOUS, _UNSPLIT_KEYS
+"""The doubts about topics that can also be ordinary keyed events, for which an Append is right."""
 _KEYED_LOG = "Every record becomes a row. To keep only the latest row of each Kafka key, pass --sink upsert."
 _TABLE = "Each Kafka key has one row, which a tombstone deletes."
 _NO_TOMBSTONES = (
@@ -91,7 +94,7 @@ def _classify_unmarked(sample: Sample, choices: Choices, log: Shape) -> Shape:
     if choices.sink:
         return log
     if keys.problem == STRUCT_KEYS:
-        return replace(log, doubt=f"{STRUCT_KEYS} {AS_LOG}")
+        return replace(log, doubt=_UNSPLIT_KEYS)
     if is_keyed and (is_connect or (keys.is_structured and not choices.registry)):
         return replace(log, doubt=AMBIGUOUS)
     return replace(log, notes=(_KEYED_LOG,)) if is_keyed else log
