@@ -331,14 +331,15 @@ EXPLAINED = (
     ),
     Explanation(
         errors.ReplayLoss,
-        "A replay would lose or rescale values that were loaded before.",
+        "A replay or release would lose or rescale values that an earlier format read.",
         "The current format rejects records that it loaded before, no longer finds a field that had a value, or reads "
         "a decimal without a schema at another scale, or at one that the stored rows cannot confirm.",
-        "the replay is given up; the previous result remains",
+        "the replay or release is given up; the previous result and the dead letters remain",
         (
-            "If a field was renamed, list its earlier names, as in `cost int from cost or price`, and replay again.",
+            "If a field was renamed, list its earlier names, as in `cost int from cost or price`, and try again.",
+            "If older records lack a new field, declare it without `not null`.",
             "If the old rows are right, dismiss the replay with `ratchet replay NAME --from TXID --cancel`.",
-            "If the change is intended, preview it with `--accept-loss --dry-run`, then replay with `--accept-loss`.",
+            "If the change is intended, preview it with `--accept-loss --dry-run`, then repeat with `--accept-loss`.",
         ),
     ),
     Explanation(

@@ -9,11 +9,11 @@ import pytest
 from ratchet import Accumulate, Append, Json, KafkaConnect, Pipeline, Sql, Topic
 from ratchet.errors import ReplayLoss
 from ratchet.ledger.work import Run
-from ratchet.operate.replays import replay
+from ratchet.operate.replays import release, replay
 from ratchet.operate.replays.diff import differences
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
-from ratchet.spark.slice import encode
+from ratchet.spark.slice import encode, failing
 
 from .rig import SINK, address, every
 
@@ -99,3 +99,30 @@ def test_several_slices_of_many_batches(rig, recorded):
         assert f"in 299 records ({topic}-0 offset 1)" in first and f"in 300 records ({topic}-1 offset 0)" in second
         assert run("cost or price", 2) == []
         assert conn.execute("select sum(n), (select v_sum from totals) from rows").fetchone() == (600, 900)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("transform", [None, address(every)], ids=["worker", "frames"])
+def test_the_dry_run_predicts_that_a_release_stops(rig, transform):
+    topic = rig.topic(1)
+    rig.send(topic, json.dumps({"n": 2**40, "price": 10}).encode())
+    old, new = (
+        Pipeline(
+            name="shop",
+            source=Topic(topic, value=Json(each)),
+            transform=transform,
+            sinks=[Append(SINK, columns="price int")],
+        )
+        for each in ("n int, price int", "n bigint, price int from cost")
+    )
+    for work in rig.begin(old, "load"):
+        rig.check(old, work, rig.run(old, work))
+    commit(rig.ledger, old, rig.claim)
+    (trial,) = release.trials(
+        rig.ledger, new, lambda works: failing(rig.spark, new, works, rig.ledger.url, {}), 1, 1, ""
+    )
+    release.ask(rig.ledger, new, 1, 1, "", "widened", "test")
+    (work,) = rig.begin(new, "release")
+    with pytest.raises(ReplayLoss, match="from cost or price") as raised:
+        rig.run(new, work)
+    assert str(raised.value) == trial.fails

@@ -32,7 +32,8 @@ class Link:
     def is_rescaled(self) -> bool:
         """Whether both read the same unscaled integer, at different scales."""
         old, new = self.old, self.new
-        return bool(old.paths & new.paths) and None not in (old.scale, new.scale) and old.scale != new.scale
+        is_same_number = old.is_number and new.is_number and bool(old.paths & new.paths)
+        return is_same_number and None not in (old.scale, new.scale) and old.scale != new.scale
 
 
 class FormatMapping:

@@ -1,11 +1,12 @@
 """With event_time, dates select transactions by a column of their records."""
 
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 
 import pytest
 
-from ratchet import Append, First, Json, Periods, Pipeline, Route, Topic
+from ratchet import Append, Csv, First, Json, Periods, Pipeline, Route, Topic
 from ratchet.errors import BrokerUnreachable
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.dates import parse_period
@@ -186,3 +187,54 @@ def test_restatement_is_bounded(load, sink):
     assert restated() == [day(9), day(13)]
     box.release(box.commit([sale(11)]), late=True)
     assert restated() == [day(14), day(15)]
+
+
+def with_format(value, **options):
+    return declare(**options).model_copy(update={"source": Topic("t", value=value)})
+
+
+@slow
+@pytest.mark.parametrize("is_scanned", [False, True])
+@pytest.mark.parametrize("wrong", [Json("v int, at timestamp"), Csv("v int, at timestamp")])
+def test_a_fixed_format_dates_its_dead_letters(load, wrong, is_scanned):
+    box = load(with_format(wrong), [sale(10, v=1)], [sale(10, v=2**40)])
+    if is_scanned:
+        box.query("delete from ratchet.event_ranges")
+        scan(box)
+    box.deploy(with_format(Json("v bigint, at timestamp")))
+    assert 2 in overlap(box, "2025-03-10").unknown
+    scan(box)
+    assert box.complete(box.backfill(10))[0] and box.values() == [1, 2**40]
+
+
+@slow
+def test_only_transactions_with_dead_letters_are_scanned_again(load):
+    box = load(declare(), [sale(1)], [sale(2), "broken"])
+    assert overlap(box, "2025-03-05") == Overlap()
+    box.deploy(declare("correct"))
+    assert overlap(box, "2025-03-05") == Overlap(unknown=(2,))
+    scan(box)
+    assert overlap(box, "2025-03-05") == Overlap()
+
+
+@slow
+def test_a_dead_letter_is_dated_after_its_transactions_records_are_gone(load, monkeypatch):
+    monkeypatch.setattr(time_scan, "Kafka", lambda _: nullcontext(Mock(ids=lambda _: {})))
+    box = load(declare(keep_records=None), [sale(1), sale(10, wrong="text")])
+    box.deploy(declare("correct", keep_records=None))
+    for _ in "dead letter", "released":
+        time_scan.scan(box._ledger, box.spec, {}, None, lambda _: None)
+        days = [overlap(box, f"2025-03-{number:02}") for number in (1, 5, 10)]
+        assert days == [Overlap((1,)), Overlap(), Overlap((1,))]
+        if box.values() == [-1]:
+            box.release(1)
+
+
+@slow
+def test_reordered_csv_timestamps_are_scanned_again(load):
+    record = Record(f"1,{day(10).isoformat()},{day(20).isoformat()}".encode(), timestamp=PUBLISHED)
+    sinks = [Append("sales", columns="at timestamp")]
+    box = load(with_format(Csv("v int, shipped timestamp, at timestamp"), sinks=sinks), [record])
+    box.deploy(with_format(Csv("v int, at timestamp, shipped timestamp"), sinks=sinks))
+    scan(box)
+    assert box.complete(box.backfill(10))[0] and box.query("select at from sales") == [{"at": day(10)}]

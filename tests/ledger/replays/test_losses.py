@@ -209,10 +209,10 @@ LOSSES = {
         "scale 3",
     ),
     "other names": (
-        Csv("id int, v int", names="id,v"),
-        Csv("id int, w int", names="id,w", null="5"),
-        b"1,5",
-        "Declare a format",
+        Csv("id int, v int", names="id,v,x"),
+        Csv("id int, w int", names="id,x,w"),
+        b"1,5,",
+        "restore that order",
     ),
     "avro schema": (avro("v"), avro("w"), b"\x02\x04", "v is null"),
     "protobuf": (protobuf("a"), protobuf("b"), b"\x08\x01\x10\x05", "from b or a"),
@@ -233,7 +233,7 @@ def test_a_loss_stops_the_replay(loaded, before, after, record, match):
 INTENDED = {
     "not null": (*pair(Json, "v int", "v int not null"), {"id": 1}, []),
     "member not null": (*pair(Json, "v struct<a: int>", "v struct<a: int not null>"), {"id": 1, "v": {}}, []),
-    "new required column": (*pair(Json, "v int", "v int, w int not null"), {"id": 1, "v": 1}, []),
+    "renamed and not null": (*pair(Json, "v int", "w int from v not null"), {"id": 1}, []),
     "limit": (
         Json("id int", unwrap="gzip"),
         Json("id int", unwrap="gzip", unwrap_limit=2),

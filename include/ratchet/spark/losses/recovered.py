@@ -17,7 +17,7 @@ from ratchet.spark.losses.changes import Changes
 from ratchet.spark.losses.positions import Position, positions_of, rows_at
 from ratchet.spark.losses.report import Cause, Loss
 from ratchet.spark.losses.stored import DeadLetters
-from ratchet.spec.columns import Column
+from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.source import Topic
 from ratchet.spec.types import Decimal, is_scalar
 
@@ -60,7 +60,8 @@ def _readings(link: Link) -> Iterator[Column]:
     """Yield the earlier column with its own type and the current one, because its type may have been the error."""
     old, new = replace(link.old.column, nullable=True), link.new.column
     yield replace(old, type=Decimal(38, old.type.scale)) if isinstance(old.type, Decimal) else old
-    if link.old.members == link.new.members and is_scalar(old.type) == is_scalar(new.type):
+    has_same_shape = link.old.members == link.new.members and is_scalar(old.type) == is_scalar(new.type)
+    if has_same_shape and isinstance(old.source, FieldPath):
         yield replace(old, type=new.type)
 
 
