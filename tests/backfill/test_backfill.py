@@ -1,4 +1,5 @@
 import json
+import re
 import shutil
 from contextlib import closing, nullcontext
 from datetime import UTC, datetime, timedelta
@@ -34,7 +35,7 @@ def test_thirty_days(deployed, name, active, backwards, factor):
     assert pipeline.replay_counts() - before == {row.txid: 1 for row in covered}
     for day, run in runs.items():
         assert f"{day} 00:00 until {day + timedelta(days=1)} 00:00 ({pipeline.zone}): complete" in run["note"]
-        assert f"Rows before and after: {name}_rows" in run["note"]
+        assert re.search(rf"\n- {name}_rows: \d+ rows? changed", run["note"])
 
 
 def test_cancelling_in_airflow_cancels_queued_replays(deployed):
@@ -65,7 +66,7 @@ def test_scheduler_kill(deployed, servers):
     until("a replay is running", pipeline.unfinished)
     kill(servers, "scheduler")
     pipeline.watch_backfill(DAYS, 6, since=since)
-    # A retried begin no longer knows when the Backfill was created, so it can repeat a replay.
+    # The retried begin of a reused run no longer knows when it was cleared, so it can repeat a replay.
     assert set(pipeline.replay_counts() - before) == set(range(1, pipeline.head() + 1))
 
 

@@ -110,6 +110,10 @@ def preview_in_airflow(payments):
     payments.check(2, 2, 2)
 
 
+def changed_sinks(note):
+    return re.findall(r"(\w+): (?:at most )?\d+ rows? changed", note)
+
+
 def backfill_in_browser(payments):
     with browse(payments) as page:
         assert submit_backfill(page, march(3), march(3))["dag_run_conf"] is None
@@ -118,8 +122,9 @@ def backfill_in_browser(payments):
     payments.check(5, 5, 2)
     assert "Backfill of 2025-03-03 00:00 until 2025-03-04 00:00 (UTC): complete" in note
     assert "Kafka timestamps from 2025-03-01 09:00 until 2025-03-03 15:00" in note
-    assert "Changed sinks: payments, fees." in note
+    assert changed_sinks(note) == ["payments", "fees"] and "used the same code" not in note
     run = payments.api("GET", "/dags/payments/dagRuns/reused")
+    assert run["conf"].pop("ratchet_backfill")["skipped"] == {}
     assert run["conf"] == {"ticket": 7} and datetime.fromisoformat(run["data_interval_end"]) == march(3, 1)
 
 
@@ -128,7 +133,7 @@ def clear_old_run(payments):
     assert "Clear the run again with the latest bundle version" in payments.note("first", "failed")
     payments.check(5, 5, 2)
     payments.clear("first")
-    assert "same rows as before" in payments.note("first")
+    assert "Unchanged: payments, amounts, fees, visits." in payments.note("first")
     payments.check(5, 5, 2)
     with browse(payments, "/runs/second") as page:
         page.get_by_role("button", name=re.compile(r"Clear (Dag )?Run|shift\+c")).first.click()
@@ -138,10 +143,10 @@ def clear_old_run(payments):
             page.get_by_role("dialog").get_by_text("settle").first.wait_for()
             shot(page, "clear-form")
             page.get_by_role("button", name="Confirm").click()
-    assert "Changed sinks: payments, fees." in payments.note("second")
+    assert changed_sinks(payments.note("second")) == ["payments", "fees"]
     payments.check(5, 5, 5)
     with browse(payments, "/runs/reused") as page:
-        page.get_by_text("Changed sinks: payments, fees.").first.wait_for()
+        page.get_by_text("Backfill of 2025-03-03").first.wait_for()
         shot(page, "run-note")
 
 
@@ -150,7 +155,7 @@ def replay_queue(payments):
     payments.deploy()
     payments.repository.ratchet(payments.stack, "replay", "payments", "--from", "2", "--reason", "a test")
     note = payments.note(until("a run takes the replay", lambda: payments.runs("replay"), 300)[0])
-    assert "Kafka timestamps from 2025-03-05 09:00" in note and "Changed sinks: payments, fees." in note
+    assert "Kafka timestamps from 2025-03-05 09:00" in note and changed_sinks(note) == ["payments", "fees"]
     payments.check(5, 5, 11)
 
 

@@ -5,7 +5,7 @@ from pyspark.sql import Window
 from pyspark.sql import functions as F
 from structlog.testing import capture_logs
 
-from ratchet.airflow.summary import fit_note
+from ratchet.airflow.note_text import pack, render
 from ratchet.operate.runs.outcome import transform_warnings
 from ratchet.spark.query_plan import QueryPlan
 
@@ -83,5 +83,5 @@ def test_run_commits_and_reports_the_warnings(rig):
         warnings = transform_warnings(conn, "p", 1, 0)
     assert len(warnings) == 6
     assert all(any(warning in entry["event"] for entry in logs) for warning in warnings)
-    note = fit_note("Backfill: complete.", " ".join(warnings))
-    assert note.startswith(f"Backfill: complete. {warnings[0]}") and len(note) <= 900
+    note = render(pack(["Backfill: complete."], warnings))
+    assert note.startswith(f"Backfill: complete.\n- {render(warnings[0])}") and len(note) <= 1000

@@ -11,9 +11,14 @@ from airflow.serialization.serialized_objects import DagSerialization
 from uuid6 import uuid7
 
 from ratchet.airflow.factory import make_dag
-from ratchet.airflow.notes import merged
-from ratchet.airflow.periods import backfill_period, explicit_period, requested_at
-from ratchet.airflow.summary import fit_note
+from ratchet.airflow.periods import (
+    backfill_period,
+    describe_skipped,
+    explicit_period,
+    requested_at,
+    results_since,
+    whole_backfill,
+)
 from ratchet.errors import SettingsError, SpecError
 from tests.backfill.specs import spec
 
@@ -92,16 +97,20 @@ def test_both_ends_of_a_backfill(plan, schedule, to_date, start, end):
     assert (first.start, last.end) == (at(start), at(end))
 
 
-def test_long_note_keeps_its_warnings():
-    assert merged("ticket 7", fit_note("x" * 2000, "3 dead letters.")).endswith("(see the task log). 3 dead letters.")
+def test_scheduler_describes_the_whole_backfill():
+    times = [f"2025-03-0{day}T23:00:00+00:00" for day in range(1, 6)]
+    skipped = {"already exists": {"ranges": [times[:2], [times[3]] * 2], "more": 3}}
+    conf = {"ratchet_backfill": {"first": times[0], "last": times[4], "created": times[4], "skipped": skipped}}
+    context = {"dag_run": SimpleNamespace(run_type="backfill", conf=conf, clear_number=0)}
+    berlin = spec("a", schedule="@daily", timezone="Europe/Berlin")
+    assert "2025-03-02 00:00 until 2025-03-07 00:00" in whole_backfill(context, berlin).describe(berlin.timezone)
+    assert "skipped 2025-03-02 to 2025-03-03, 2025-03-05 and 3 more" in describe_skipped(context, berlin)[0]
+    assert results_since(context).isoformat() == times[4]
+    # Airflow can trigger a new run with an earlier one's conf.
+    context["dag_run"].run_type = "manual"
+    assert whole_backfill(context, berlin) is None and not describe_skipped(context, berlin)
 
 
 def test_request_time_comes_from_the_task_instance_id():
     assert abs(requested_at({"ti": SimpleNamespace(id=uuid7())}) - datetime.now(UTC)) < timedelta(minutes=1)
     assert requested_at({"ti": SimpleNamespace(id=uuid4())}) is None
-
-
-def test_note_keeps_the_users_text():
-    assert merged(merged("ticket 7", "failed") + "\n\nfixed", "complete") == "ticket 7\n\nfixed\n\nratchet: complete"
-    assert len(merged("ticket 7", "x" * 2000)) == 1000
-    assert merged("y" * 995, "complete") == "y" * 995

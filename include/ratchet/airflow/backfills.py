@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
+from itertools import groupby
 from typing import Any
 
 from airflow.listeners import hookimpl
 
-from ratchet.airflow.run_launcher import CANCELLED, PREVIEW, is_pipeline_run
+from ratchet.airflow.run_launcher import BACKFILL, CANCELLED, PREVIEW, is_pipeline_run
 
+_MAX_SKIPPED_RANGES = 5
 _REPORTED_FOR = timedelta(hours=1)
 """How long a failed run is reported, because its replays remain in the queue."""
 
@@ -17,6 +19,8 @@ _REPORTED_FOR = timedelta(hours=1)
 def on_dag_run_running(dag_run: Any) -> None:
     if dag_run.backfill_id is not None:
         _drop_inherited_parameters(dag_run)
+        if is_pipeline_run(dag_run) and (backfill := _describe_backfill(dag_run)):
+            dag_run.conf = {**(dag_run.conf or {}), BACKFILL: backfill}
     elif _is_maintenance(dag_run.dag) and (cancelled := _cancelled_runs(dag_run)):
         dag_run.conf = {**(dag_run.conf or {}), CANCELLED: cancelled}
 
@@ -26,6 +30,34 @@ def _drop_inherited_parameters(dag_run: Any) -> None:
     if dag_run.conf and is_pipeline_run(dag_run) and not dag_run.backfill.dag_run_conf:
         parameters = {PREVIEW, *dag_run.dag.params}
         dag_run.conf = {name: value for name, value in dag_run.conf.items() if name not in parameters}
+
+
+def _describe_backfill(dag_run: Any) -> dict[str, Any] | None:
+    """Return the Backfill's first and last logical date, and by reason the ranges of those that got no run."""
+    from airflow.models.backfill import BackfillDagRun
+    from sqlalchemy import select
+    from sqlalchemy.orm import object_session
+
+    session = object_session(dag_run)
+    if session is None:
+        return None
+    c, conn = BackfillDagRun.__table__.c, session.connection()
+    query = select(c.logical_date, c.exception_reason).where(c.backfill_id == dag_run.backfill_id)
+    # This is the scheduler's own transaction, which an error must not abort.
+    with conn.begin_nested():
+        rows = conn.execute(query.order_by(c.logical_date)).all()
+    if not rows:
+        return None
+    skipped: dict[str, dict[str, Any]] = {}
+    for reason, group in groupby(rows, key=lambda row: row.exception_reason):
+        if reason:
+            dates, entry = [row.logical_date for row in group], skipped.setdefault(reason, {"ranges": [], "more": 0})
+            if len(entry["ranges"]) < _MAX_SKIPPED_RANGES:
+                entry["ranges"].append([dates[0].isoformat(), dates[-1].isoformat()])
+            else:
+                entry["more"] += len(dates)
+    times = {"first": rows[0].logical_date, "last": rows[-1].logical_date, "created": dag_run.backfill.created_at}
+    return {**{name: time.isoformat() for name, time in times.items()}, "skipped": skipped}
 
 
 def _is_maintenance(dag: Any) -> bool:

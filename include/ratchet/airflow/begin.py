@@ -10,7 +10,7 @@ from airflow.sdk.exceptions import AirflowSkipException
 from ratchet.airflow import connections, halted
 from ratchet.airflow.another import start_another
 from ratchet.airflow.operator import PipelineOperator
-from ratchet.airflow.periods import backfill_period, explicit_period, is_preview, requested_at
+from ratchet.airflow.periods import backfill_period, explicit_period, is_preview, requested_at, results_since
 from ratchet.airflow.run import activity, run_of, working_on
 from ratchet.airflow.run_launcher import BEGIN, REPLAY, is_follow_up
 from ratchet.errors import Halted
@@ -128,13 +128,13 @@ def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None
     from ratchet.operate.runs.outcome import preview
 
     scan(runner.ledger, spec, kafka, period, log.info, connections.format_endpoints)
-    request = runner.plan_period(period, requested_at(context), load=dates is None)
+    request = runner.plan_period(period, results_since(context), load=dates is None)
     with runner.ledger.snapshot() as conn:
         lines = preview(conn, spec, request)
     if is_preview(context, spec):
         from ratchet.airflow.preview import describe_changes
 
-        lines += describe_changes(runner.ledger, spec, request.txids)
+        lines[:0] = describe_changes(runner.ledger, spec, request.txids)
         summarize(context, runner.ledger, spec, ["Preview only; nothing was replayed.", *lines])
         raise AirflowSkipException("this run is a preview")
     for line in lines:

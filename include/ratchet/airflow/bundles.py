@@ -13,6 +13,7 @@ from ratchet.errors import SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
+from ratchet.protocol.code_versions import is_current
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -32,16 +33,21 @@ def check_bundle(context: Any, ledger: Ledger, spec: Pipeline) -> None:
     if spec.airflow.rerun_with_latest_version is False or not (warning := describe_old_bundle(context)):
         return
     c = transactions.c
-    versions = select(c.code_hash).where(c.pipeline == spec.name, c.state == State.COMMITTED).limit(1)
+    versions = (
+        select(c.code_hash, is_current(spec).label("is_current"))
+        .where(c.pipeline == spec.name, c.state == State.COMMITTED)
+        .limit(1)
+    )
     with ledger.snapshot() as conn:
-        newest = conn.execute(versions.order_by(c.opened_at.desc())).scalar()
-        has_committed = conn.execute(versions.where(c.code_hash == spec.code_hash)).first() is not None
+        newest = conn.execute(versions.order_by(c.opened_at.desc())).first()
+        has_committed = conn.execute(versions.where(is_current(spec))).first() is not None
     is_backfill = context["dag_run"].run_type == "backfill"
     # An unrelated push can overtake a Backfill before its new code has committed anything.
-    if newest in (None, spec.code_hash) or (is_backfill and not has_committed):
+    if newest is None or newest.is_current or (is_backfill and not has_committed):
         return
+    other = "one with other imported modules" if newest.code_hash == spec.code_hash else newest.code_hash
     raise SettingsError(
-        f"{spec.name}: code version {spec.code_hash} was replaced by {newest}, so nothing was replayed. {warning} "
+        f"{spec.name}: code version {spec.code_hash} was replaced by {other}, so nothing was replayed. {warning} "
         f"{'Create a new Backfill' if is_backfill else 'Clear the run again'} with the latest bundle version, or "
         "trigger a new run, with replay_from for a replay."
     )

@@ -76,7 +76,7 @@ class CommitOperator(PipelineOperator):
                                 get_logger().info(_row_counts(effect))
                         if outcome.txids:
                             get_logger().info(f"The commit and any deliveries took {monotonic() - started:.2f} s.")
-                        add_asset_events(context, spec, effects)
+                        add_asset_events(context, spec, effects, request)
             if isinstance(outcome, Waits):
                 get_logger().info("This task is deferred, and resumes automatically when the transaction can commit.")
                 trigger = TurnTrigger(

@@ -9,10 +9,10 @@ from typing import Any
 
 from airflow.listeners import hookimpl
 
+from ratchet.airflow.note_text import MAX_LENGTH, render
 from ratchet.airflow.run_launcher import SUMMARY, is_pipeline_run
 
 _MARKER = "ratchet: "
-_MAX_LENGTH = 1000
 
 
 @hookimpl
@@ -28,10 +28,9 @@ def on_dag_run_failed(dag_run: Any) -> None:
 def merged(note: str | None, summary: str) -> str:
     """Append a summary to a note in place of an earlier one. The user's text is never shortened."""
     kept = "\n\n".join(part for part in (note or "").split("\n\n") if part and not part.startswith(_MARKER))
-    text = "\n\n".join(filter(None, [kept, _MARKER + " ".join(summary.split())]))
-    if len(text) <= _MAX_LENGTH:
-        return text
-    return text[: _MAX_LENGTH - 1] + "…" if len(kept) + len(_MARKER) + 3 < _MAX_LENGTH else kept
+    start = f"{kept}\n\n{_MARKER}" if kept else _MARKER
+    text = render(summary, MAX_LENGTH - len(start))
+    return start + text if text else kept
 
 
 def _write_note(dag_run: Any) -> None:

@@ -7,7 +7,10 @@ from typing import TYPE_CHECKING, Any
 from airflow.sdk import Asset, AssetAlias
 
 if TYPE_CHECKING:
+    from ratchet.ledger.period import Period
+    from ratchet.ledger.requests import Request
     from ratchet.operate.effects import Effect, Effects
+    from ratchet.sinks.row_changes import RowChanges
     from ratchet.spec.pipeline import Pipeline
 
 GROUP = "ratchet"
@@ -23,17 +26,44 @@ def asset_of(pipeline: str, sink: str) -> Asset:
     return Asset(f"x-ratchet://{pipeline}/sinks/{sink}", group=GROUP)
 
 
-def add_asset_events(context: Any, spec: Pipeline, effects: Effects) -> None:
-    """Add an asset event for each sink with commits. Airflow publishes the events if the task succeeds.
+def add_asset_events(context: Any, spec: Pipeline, effects: Effects, request: Request | None = None) -> None:
+    """Log all changed dates, and add an event for each sink with commits, which Airflow sends if the task succeeds.
 
     One event lists all transactions, because a triggered run receives only the first of simultaneous events.
     """
+    from ratchet.airflow.periods import whole_backfill
+    from ratchet.logs import get_logger
+    from ratchet.operate.effects import combined_changes
+    from ratchet.operate.runs.change_text import describe_changes
+
+    changes = combined_changes(spec, effects.transactions)
+    requested = request and (whole_backfill(context, spec) if request.kind == "backfill" else request.period)
+    for line in describe_changes(changes, requested, limit=None):
+        get_logger().info(line)
     events = context["outlet_events"][alias_of(spec.name)]
     for sink in spec.sinks:
         # A sink that was added after a commit has no rows from it.
         commits = [effect for effect in effects.transactions if sink.name in effect.rows]
         if commits:
-            events.add(asset_of(spec.name, sink.name), _extra(effects, sink.name, commits))
+            revised = {"revised": _revised(changes[sink.name], requested)} if sink.name in changes else {}
+            events.add(asset_of(spec.name, sink.name), _extra(effects, sink.name, commits) | revised)
+
+
+def _revised(changes: RowChanges, requested: Period | None) -> dict[str, Any]:
+    """Describe the revisions' changes. An incomplete list of dates is null, so that no consumer relies on it."""
+    column, is_known = changes.column, changes.has_all_dates or changes.changed is False
+    outside = None
+    if is_known and requested and column and column.is_event_time:
+        outside = [day.isoformat() for day in changes.dates if column.is_outside(day, requested)]
+    return {
+        "changed": changes.changed,
+        "rows": changes.rows,
+        "accuracy": None if changes.rows is None else changes.accuracy,
+        "column": column and column.name,
+        "timezone": column and column.timezone,
+        "dates": [day.isoformat() for day in changes.dates] if is_known else None,
+        "unrequested_dates": outside,
+    }
 
 
 def _extra(effects: Effects, sink: str, commits: list[Effect]) -> dict[str, Any]:

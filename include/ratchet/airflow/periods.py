@@ -5,11 +5,17 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
-from ratchet.airflow.run_launcher import PREVIEW
+from ratchet.airflow.run_launcher import BACKFILL, PREVIEW
 from ratchet.errors import SettingsError
 from ratchet.ledger.period import Period
 from ratchet.spec.pipeline import Pipeline
+
+_SKIP_ADVICE = {
+    "in flight": "a run was still active. When it has ended, create another Backfill with All Runs",
+    "already exists": "a run already exists. To replay those records too, create a Backfill with All Runs",
+}
 
 
 def is_preview(context: Any, spec: Pipeline) -> bool:
@@ -49,12 +55,44 @@ def backfill_period(context: Any, spec: Pipeline) -> Period | None:
         return None
     if spec.schedule is None:
         raise SettingsError(f"{spec.name} no longer has a schedule. Trigger a run with replay_from and replay_to.")
+    return _scheduled_period(dag_run.logical_date, spec.schedule, spec.timezone)
+
+
+def whole_backfill(context: Any, spec: Pipeline) -> Period | None:
+    """Return the period of all dates of the run's Backfill, if the scheduler has passed them on."""
+    if not (backfill := _backfill(context)) or spec.schedule is None:
+        return None
+    first, last = (datetime.fromisoformat(backfill[name]) for name in ("first", "last"))
+    return Period(first, _scheduled_period(last, spec.schedule, spec.timezone).end)
+
+
+def describe_skipped(context: Any, spec: Pipeline) -> list[str]:
+    """Warn of the dates for which Airflow gave the run's Backfill no run."""
+
+    def local(time: str) -> str:
+        return f"{datetime.fromisoformat(time).astimezone(ZoneInfo(spec.timezone)):%F %R}".removesuffix(" 00:00")
+
+    lines: list[str] = []
+    for reason, entry in sorted(_backfill(context).get("skipped", {}).items(), reverse=True):
+        dates = ", ".join(" to ".join(map(local, dict.fromkeys(ends))) for ends in entry["ranges"])
+        more = f" and {entry['more']:,} more" if entry["more"] else ""
+        advice = _SKIP_ADVICE.get(reason, "it could not create a run. Create another Backfill with All Runs")
+        lines.append(f"WARNING: Airflow skipped {dates}{more} in this Backfill, because {advice}.")
+    return lines
+
+
+def _backfill(context: Any) -> dict[str, Any]:
+    dag_run = context["dag_run"]
+    return (dag_run.conf or {}).get(BACKFILL, {}) if dag_run.run_type == "backfill" else {}
+
+
+def _scheduled_period(logical_date: datetime, schedule: str, timezone: str) -> Period:
     from airflow.sdk.timezone import coerce_datetime
     from airflow.timetables.base import TimeRestriction
     from airflow.timetables.interval import CronDataIntervalTimetable
 
-    start = coerce_datetime(dag_run.logical_date)
-    timetable = CronDataIntervalTimetable(spec.schedule, spec.timezone)  # pyright: ignore[reportAbstractUsage]
+    start = coerce_datetime(logical_date)
+    timetable = CronDataIntervalTimetable(schedule, timezone)  # pyright: ignore[reportAbstractUsage]
     following = timetable.next_dagrun_info(
         last_automated_data_interval=None, restriction=TimeRestriction(start.add(seconds=1), None, catchup=True)
     )
@@ -63,11 +101,21 @@ def backfill_period(context: Any, spec: Pipeline) -> Period | None:
     return Period(*(datetime.fromtimestamp(each.timestamp(), UTC) for each in (start, following.data_interval.start)))
 
 
+def results_since(context: Any) -> datetime | None:
+    """Return the time from which results satisfy the run.
+
+    A retried task must accept what the Backfill's other runs have loaded, because a replay may be impossible.
+    """
+    if (backfill := _backfill(context)) and not context["dag_run"].clear_number:
+        return datetime.fromisoformat(backfill["created"])
+    return requested_at(context)
+
+
 def requested_at(context: Any) -> datetime | None:
     """Return when the run was created or cleared.
 
-    Tasks are not told which Backfill they belong to. But Airflow gives a task instance a new UUID at those moments,
-    and a version 7 UUID starts with its creation time. A retry's is later, which at worst repeats a replay.
+    Airflow gives a task instance a new UUID at those moments, and a version 7 UUID starts with its creation time. A
+    retry's is later, which at worst repeats a replay.
     """
     identifier = UUID(str(context["ti"].id))
     return datetime.fromtimestamp((identifier.int >> 80) / 1000, UTC) if identifier.version == 7 else None

@@ -15,6 +15,7 @@ from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.begin import runner_of
 from ratchet.airflow.connections import SparkTarget
 from ratchet.airflow.outlets import add_asset_events
+from ratchet.airflow.periods import whole_backfill
 from ratchet.airflow.progress import log_progress, set_detail
 from ratchet.airflow.run import DEFAULT_POOL, run_of, withheld
 from ratchet.airflow.run_launcher import waiting_slices
@@ -123,13 +124,13 @@ def announce(context: Any, ledger: Ledger, spec: Pipeline, request: Request) -> 
     # A group commit may have included the transactions after each load.
     commits += [(txid + n, 0) for txid, revision in commits if not revision for n in range(1, spec.max_in_flight)]
     if commits:
-        add_asset_events(context, spec, effects_of_commits(ledger, spec.name, commits))
+        add_asset_events(context, spec, effects_of_commits(ledger, spec.name, commits), request)
 
 
 def conclude(context: Any, ledger: Ledger, spec: Pipeline, request: Request, failure: str | None) -> None:
     """Report the request's outcome, and fail the run unless all of it is committed and delivered."""
     run = run_of(context)
-    outcome = finish(ledger, spec, run, request, failure)
+    outcome = finish(ledger, spec, run, request, failure, whole_backfill(context, spec))
     with ledger.begin() as conn:
         commit = max(own_commits(conn, request), default=None)
     summarize(context, ledger, spec, outcome.lines, commit)

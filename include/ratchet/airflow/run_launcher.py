@@ -6,6 +6,7 @@ import hashlib
 import re
 from typing import Any
 
+from ratchet.airflow.note_text import pack, render
 from ratchet.ledger.work import Run
 
 BEGIN = "begin"
@@ -17,6 +18,8 @@ PREVIEW = "preview"
 """A key of a run's `conf`. It is not a DAG parameter, because the Backfill form shows those without sending them."""
 CANCELLED = "cancelled_backfill_runs"
 """A key of a maintenance run's `conf`, which lists runs by DAG id, run id and clear number."""
+BACKFILL = "ratchet_backfill"
+"""A key of a Backfill run's `conf`, under which the scheduler describes the whole Backfill."""
 SUMMARY = "ratchet_summary"
 """The XCom key of the text for a run's note."""
 _UNFINISHED_STATES = [
@@ -33,6 +36,7 @@ def start_run(pipeline: str, run_id: str, note: str) -> bool:
     from airflow.sdk.execution_time import task_runner
     from airflow.sdk.execution_time.comms import ErrorResponse, TriggerDagRun
 
+    note = render(pack([note]))
     # If the run exists, the supervisor returns an error instead of raising it.
     response = task_runner.SUPERVISOR_COMMS.send(TriggerDagRun(dag_id=pipeline, run_id=run_id, note=note))
     return not isinstance(response, ErrorResponse)

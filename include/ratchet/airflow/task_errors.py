@@ -9,6 +9,7 @@ from typing import Any
 from airflow.sdk import get_current_context
 from airflow.sdk.exceptions import AirflowFailException, AirflowSkipException
 
+from ratchet.airflow.note_text import pack
 from ratchet.airflow.run_launcher import SUMMARY
 from ratchet.errors import RatchetError
 
@@ -27,7 +28,7 @@ def noting_errors() -> Generator[None]:
             # Only ratchet's own messages are free of secrets and private values.
             unexpected = f"the {context['ti'].task_id} task raised {type(error).__name__}; see its log"
             cause = f"{error} ({error.code})" if isinstance(error, RatchetError) else unexpected
-            context["ti"].xcom_push(SUMMARY, cause.replace("\0", ""))
+            context["ti"].xcom_push(SUMMARY, pack([cause.replace("\0", "")]))
         raise
 
 

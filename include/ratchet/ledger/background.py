@@ -13,6 +13,7 @@ from ratchet.errors import RatchetError
 from ratchet.ledger.connection import IDLE_SECONDS, Ledger
 
 _Result = TypeVar("_Result")
+_MAX_WAITS = 20
 _LOCK_SECONDS = 0.1
 """The query may queue behind DDL that waits for the caller, which is a deadlock that PostgreSQL cannot detect."""
 
@@ -32,6 +33,14 @@ class BackgroundRead(Generic[_Result]):
         # A pooler may have no free session until the caller's transaction ends.
         if self._connected.is_set():
             self._thread.join(IDLE_SECONDS / 2)
+        return self._result
+
+    def wait(self, conn: Connection) -> _Result | None:
+        """Like `result`, for a read that can take minutes. `conn` is kept from timing out as idle."""
+        for _ in range(_MAX_WAITS):
+            if self.result() is not None or not (self._connected.is_set() and self._thread.is_alive()):
+                break
+            conn.exec_driver_sql("select 1")
         return self._result
 
     def _run(self) -> None:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import datetime
 
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.rows import Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import Claim, OffsetRange
 from ratchet.protocol import plan
+from ratchet.sinks.lookup import all_sinks_of
+from ratchet.sinks.row_changes import RowChanges, combine
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
 
 @dataclass(frozen=True)
@@ -22,6 +26,8 @@ class Effect:
     ranges: tuple[OffsetRange, ...]
     rows: Mapping[str, int]
     committed_at: datetime
+    changes: Mapping[str, RowChanges] = field(default_factory=dict[str, RowChanges])
+    """How a revision changed each sink's visible rows. It is empty for a load."""
 
 
 @dataclass(frozen=True)
@@ -35,6 +41,21 @@ class Effects:
     pipeline: str
     transactions: tuple[Effect, ...]
     watermark: Mapping[str, int]
+
+
+def _changes_of(row: Transaction) -> dict[str, RowChanges]:
+    results = (row.applied or {}).items() if row.revision else ()
+    return {sink: RowChanges.from_applied(applied) for sink, applied in results if sink != DEAD_LETTERS}
+
+
+def combined_changes(spec: Pipeline, commits: Sequence[Effect | Transaction]) -> dict[str, RowChanges]:
+    """Return the union of the revisions' changes, for each sink that one of them has written."""
+    changes = [(each.txid, each.changes if isinstance(each, Effect) else _changes_of(each)) for each in commits]
+    return {
+        sink.name: combine(parts, is_keyed=bool(sink.key_columns))
+        for sink in all_sinks_of(spec)
+        if (parts := [(txid, by_sink[sink.name]) for txid, by_sink in changes if sink.name in by_sink])
+    }
 
 
 def effects_of(ledger: Ledger, claim: Claim, committed: tuple[int, ...], besides: int = 0) -> Effects:
@@ -67,6 +88,7 @@ def effects_of_commits(ledger: Ledger, pipeline: str, commits: Iterable[tuple[in
                 tuple(plan.ranges_of(conn, row.pipeline, row.txid)),
                 {sink: int(str(applied["rows"])) for sink, applied in (row.applied or {}).items()},
                 row.committed_at,
+                _changes_of(row),
             )
             for row in rows
             if row.state == State.COMMITTED and row.committed_at is not None

@@ -56,7 +56,7 @@ from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connecti
 from ratchet.protocol.direct import Logs
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import commit_failed, first_line
-from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, failing, updating_totals
+from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, failing, measured, updating_totals
 from ratchet.protocol.gates import is_passed, judge
 from ratchet.protocol.halts import why_stopped
 from ratchet.protocol.turns import waits_for
@@ -492,7 +492,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     for sink, of in deltas(conn, spec, before, row):
         if repaired:
             if sink.name in repaired:
-                applied[sink.name] = repair.apply(conn, row, sink, of)
+                applied[sink.name] = repair.apply(conn, row, sink, of) | measured(conn, row, sink, of)
             continue
         with progress_step(f"replacing the rows of sink {sink.name!r}"), failing(spec, sink.name):
             committers.watch(sink, of)
@@ -527,7 +527,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         ):
             key_collisions.check(conn, spec, line, now, sink)
             committers.before_refold(sink, left)
-            applied[sink.name] = sink.refold(conn, of, left, line.head)
+            applied[sink.name] = sink.refold(conn, of, left, line.head) | measured(conn, now, sink, of)
     calls = {} if repaired else committers.run()
     check_constraints(conn, spec)
     decide(conn, now, applied, started, "replays and releases commit as soon as they are prepared", calls)

@@ -22,11 +22,15 @@ from ratchet.protocol.failures import first_line, refers_to_nothing, sqlstate_of
 from ratchet.protocol.offsets.generations import window
 from ratchet.protocol.votes import read_votes, rows_of
 from ratchet.sinks import exchanged, released, stage
+from ratchet.sinks.checksum import MODULUS
+from ratchet.sinks.dates import DateColumn, date_column
 from ratchet.sinks.lookup import sinks_of, totals_of
+from ratchet.sinks.measuring import Measurement
 from ratchet.sinks.port import Applied, Delta, Release, Sink, Taken, Touched
+from ratchet.sinks.row_changes import UNCHANGED, RowChanges
 from ratchet.sinks.schema import merge_rules, renames
 from ratchet.sinks.totals.update import TotalsUpdate, rows_if_damaged
-from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
 _PROGRAM_LIMIT = "54"
 """The SQLSTATE class of permanent errors such as an oversized index key, which psycopg classifies as operational."""
@@ -65,9 +69,29 @@ def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> It
         renamed = len(renames.from_rules(rules.get(sink.table)))
         awaited_as = row.revision if sink.name in awaited else None
         has_totals = any(each.derived_from == sink.name for each in spec.sinks)
-        committed = voted_of(conn, spec.name, sink, row.txid) if has_totals and replaces and not release else None
-        options = private, renamed, release, awaited_as, has_totals, committed, row.records
+        is_compared = replaces and sink.name != DEAD_LETTERS
+        committed = voted_of(conn, spec.name, sink, row.txid) if is_compared and not release else None
+        measurement = None
+        if is_compared and sink.tables:
+            measurement = Measurement.start(conn, sink, _recorded_dates(conn, spec, sink), rows.count, committed)
+        options = private, renamed, release, awaited_as, has_totals, committed, row.records, measurement
         yield sink, Delta(spec.name, line.topics, row.txid, rows, replaces, since, until, *options)
+
+
+def _recorded_dates(conn: Connection, spec: Pipeline, sink: Sink) -> DateColumn | None:
+    """Return the column whose changed dates a revision stores in the history."""
+    column = None if spec.private else date_column(spec, sink)
+    return column if column and column.is_supported(conn) else None
+
+
+def measured(conn: Connection, row: Transaction, sink: Sink, delta: Delta) -> Applied:
+    """Return the record of how a revision has changed a sink. A direct sink has only its checksums to compare."""
+    if not sink.is_direct:
+        return delta.measurement.result().to_applied() if delta.measurement else {}
+    votes = read_votes(conn, row.pipeline, row.txid, row.epoch)
+    new = delta.rows.count, sum(vote[sink.name].checksum for _, _, vote in votes) % MODULUS
+    old = (delta.committed.rows, delta.committed.checksum) if delta.committed else (0, 0)
+    return (UNCHANGED if new == old else RowChanges(changed=True)).to_applied()
 
 
 @contextmanager
@@ -114,7 +138,8 @@ def updating_totals(
         # Read from the ledger, which can have destinations that this process's spec lacks.
         log = totals.name in exchanged.sinks_with_destinations(conn, spec.name)
         with progress_step(f"updating totals {totals.name!r}"), failing(spec, totals.name):
-            applied[totals.name] = update.apply(row.revision, log=log)
+            column = _recorded_dates(conn, spec, totals) if row.revision else None
+            applied[totals.name] = update.apply(row.revision, log=log, column=column)
         if log and (renamed := renames.load(conn, spec.name, totals)):
             applied[totals.name]["renames"] = len(renamed)
 

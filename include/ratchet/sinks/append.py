@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import timedelta
 from functools import cache
 from hashlib import sha256
@@ -167,8 +168,7 @@ class Append(Kept, frozen=True):
     def replace(self, conn: Connection, of: Delta, head: int) -> Taken | None:
         if of.rows.relation != self.home:
             return super().replace(conn, of, head)
-        with hidden.checking(conn, self, of):
-            return self._give_way(conn, of)
+        return hidden.exchange(conn, self, of, lambda: self._give_way(conn, replace(of, measurement=None)))
 
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
         if of.rows.relation == self.home:

@@ -8,13 +8,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import sqlalchemy as sa
-from sqlalchemy import ColumnElement, Connection, Executable, FromClause, Select, Table, delete, select
+from sqlalchemy import ColumnElement, Connection, FromClause, Select, Table, delete, insert, select
 from sqlalchemy.dialects.postgresql import ARRAY
 
 from ratchet.ledger.faults import Faults
-from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.work import OffsetRange
-from ratchet.sinks import catalog, delta, erasures, narrowing, released, retention
+from ratchet.sinks import catalog, delta, erasures, measuring, narrowing, released, retention
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.planning import by_index, pairs
@@ -63,17 +62,21 @@ class Kept(Sink, frozen=True):
 
     def replace(self, conn: Connection, of: Delta, head: int) -> Taken | None:
         taken = self._give_way(conn, of)
-        if not (of.rows.writers or of.rows.count):
+        if not (of.rows.writers or of.rows.count or of.measurement):
             return taken
-        delta.check_count(of, self, delta.copy_rows(conn, of.rows, self, self.rows_table))
+        names = [column.name for column in self.stored]
+        copying = insert(self.rows_table).from_select(names, delta.select_rows(of.rows, self, *names))
+        delta.check_count(of, self, measuring.write(conn, copying, of.measurement))
         return taken
 
     def _give_way(self, conn: Connection, of: Delta) -> Taken | None:
         """Delete the older rows that a revision replaces."""
         if of.release is not None:
             return
+        table = self.rows_table
+        deletion = delete(table).where(table.c._txid == of.txid, *self.mine(table, of.pipeline))
         with by_index(conn):
-            _delete_rows(conn, of.txid, sink=self, pipeline=of.pipeline)
+            measuring.write(conn, deletion, of.measurement)
 
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
         return self.noted(of)
@@ -319,9 +322,3 @@ class _Sums:
         index = txid - self._first
         self.rows[index] += rows
         self.checksums[index] = (self.checksums[index] + checksum) % MODULUS
-
-
-@Prebuilt
-def _delete_rows(txid: Param, *, sink: Kept, pipeline: str) -> Executable:
-    table = sink.rows_table
-    return delete(table).where(table.c._txid == txid, *sink.mine(table, pipeline))

@@ -44,20 +44,6 @@ def index_name(table: str, ending: str) -> str:
     return f"{name[: LONGEST_NAME - 9]}_{digest}"
 
 
-def copy_rows(conn: Connection, rows: Rows, sink: Sink, into: Table) -> int:
-    """Insert the given writers' rows into a table, and return their number."""
-    # Plain SQL, because SQLAlchemy would describe each staging table and compile a statement for it.
-    preparer = conn.dialect.identifier_preparer
-    columns = ", ".join(preparer.quote(column.name) for column in sink.stored)
-    source = ".".join(map(preparer.quote, rows.relation))
-    statement = (
-        f"INSERT INTO {preparer.format_table(into)} ({columns}) SELECT {columns} FROM {source} "  # noqa: S608
-        "WHERE _txid = %(txid)s::bigint AND _writer = ANY (%(writers)s::bigint[])"
-    )
-    parameters = {"txid": rows.txid, "writers": list(rows.writers)}
-    return conn.exec_driver_sql(statement, parameters, {"preserve_rowcount": True}).rowcount
-
-
 def select_rows(rows: Rows, sink: Sink, *columns: str) -> Select[Any]:
     """Select the given writers' rows, by default with all written columns."""
     stored = table(rows.relation, sink)

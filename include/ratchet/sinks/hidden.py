@@ -7,12 +7,11 @@ until their rows are removed as orphans. Every query that selects an Append's ro
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy import ColumnElement, Connection, Select, exists, select, text
+from sqlalchemy import ARRAY, BigInteger, ColumnElement, Connection, Select, any_, exists, literal, select, text
 
 from ratchet.errors import StageMismatch
 from ratchet.ledger import writers
@@ -20,6 +19,7 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import writers as registrations
 from ratchet.ledger.work import Relation
 from ratchet.sinks import delta
+from ratchet.sinks.measuring import Groups
 from ratchet.sinks.planning import by_index
 from ratchet.sinks.port import Delta, Sink
 
@@ -78,20 +78,39 @@ def _hidden_writers(table: Relation) -> Select[Any]:
     return select(c.writer).where(c.revision > 0, c.relation == table[1])
 
 
-@contextmanager
-def checking(conn: Connection, sink: Sink, of: Delta) -> Generator[None]:
-    """Count the new rows while the block deletes the old ones. Raises StageMismatch if they differ from the votes."""
+def exchange(conn: Connection, sink: Sink, of: Delta, delete_old: Callable[[], object]) -> None:
+    """Measure both versions in one scan and delete the old one. Raises StageMismatch if the votes have other rows."""
     from ratchet.ledger.background import BackgroundRead
 
-    def count(conn: Connection) -> int:
+    measurement, table = of.measurement, delta.table(sink.home, sink)
+    if measurement is None:
+        delete_old()
+        with by_index(conn):
+            delta.check_count(of, sink, delta.count_rows(conn, sink, [of.txid], of.rows.writers))
+        return
+    is_new = table.c._writer == any_(literal(list(of.rows.writers), ARRAY(BigInteger)))
+    both = select(*measurement.columns, is_new.label("_is_new"))
+    rows = both.where(table.c._txid == of.txid, is_new | is_visible(sink.home, table.c._writer)).subquery()
+
+    def scan(conn: Connection) -> Groups:
         # Parallel workers would compete with the DELETE.
         conn.exec_driver_sql("set local max_parallel_workers_per_gather = 0")
         with by_index(conn):
-            return delta.count_rows(conn, sink, [of.txid], of.rows.writers)
+            return measurement.scan(conn, rows, rows.c._is_new)
 
-    background = BackgroundRead(conn, count) if of.rows.count >= _BACKGROUND_ROWS else None
-    yield
-    delta.check_count(of, sink, (background and background.result()) or count(conn))
+    groups = None
+    if of.rows.count >= _BACKGROUND_ROWS:
+        # The second connection still sees the deleted rows. If it fails, this one needs them back.
+        background = BackgroundRead(conn, scan)
+        with conn.begin_nested() as savepoint:
+            delete_old()
+            if (groups := background.wait(conn)) is None:
+                savepoint.rollback()
+    if groups is None:
+        groups = scan(conn)
+        delete_old()
+    measurement.add(groups)
+    delta.check_count(of, sink, sum(group.rows for group in groups if group.is_new))
 
 
 def reveal(conn: Connection, sink: Sink, of: Delta) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import cache, partial
 from typing import Any, ClassVar, Self
 
@@ -287,7 +287,10 @@ class Keyed(Sink, frozen=True):
         copying = insert(into).from_select(columns, delta.select_rows(of.rows, self, *columns))
         delta.check_count(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
         self._check_delta(conn, of)
-        return Touched(touched, self._folded(conn, of, "folded", touched, head), head, previous, fingerprint())
+        folded = self._folded(conn, of, "folded", touched, head)
+        if of.measurement:
+            of.measurement.predict(conn, touched, folded, self.living(folded))
+        return Touched(touched, folded, head, previous, fingerprint())
 
     def _start_fingerprint(self, conn: Connection, of: Delta) -> Callable[[], int | None]:
         """Hash a large replay's staged rows on a second connection. The returned function waits for the result."""
@@ -357,12 +360,13 @@ class Keyed(Sink, frozen=True):
             folded = temporary(conn, self._named("anew"), folded.columns)
             self._add(conn, folded, select(left.folded))
             left.folded.drop(conn)
+            if of.measurement:
+                of.measurement.predict(conn, wanted, folded, self.living(folded))
         logged: dict[str, int] = {}
-        if of.awaited_as is None:
+        before = None if of.awaited_as is None else changed_keys.RowSnapshot(conn, self.target, wanted)
+        with of.measurement.observing(conn, wanted) if of.measurement else nullcontext():
             self._put(conn, wanted, folded)
-        else:
-            before = changed_keys.RowSnapshot(conn, self.target, wanted)
-            self._put(conn, wanted, folded)
+        if before and of.awaited_as is not None:
             logged[changed_keys.COUNT] = before.log_changes(of.pipeline, self.table, (of.txid, of.awaited_as))
         left.keys.drop(conn)
         return {**self._noted(of, left.fingerprint or self.fingerprint(conn, of.txid, self.written)), **logged}

@@ -21,6 +21,8 @@ from ratchet.spec.parts import DeclaredSink
 if TYPE_CHECKING:
     import pyarrow as pa
 
+    from ratchet.sinks.measuring import Measurement
+
 Applied = dict[str, object]
 """What a commit notes of one sink: `rows`, `columns` as they were then, and `fingerprint` where there is a fold.
 
@@ -124,9 +126,11 @@ class Delta:
     has_totals: bool = False
     """Whether a revision must find out if the rows that it replaces were modified outside ratchet."""
     committed: Voted | None = None
-    """The result that a replay replaces, if the sink has totals."""
+    """The result that a replay replaces."""
     records: int | None = None
     """The number of records that were read."""
+    measurement: Measurement | None = None
+    """Receives the old and the new rows of a revision."""
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ from pydantic import field_validator
 from sqlalchemy import ColumnElement, Connection, MetaData, Table, case, delete, insert, literal
 
 from ratchet.ledger.topics import PER_TOPIC, Topics
-from ratchet.sinks import delta
+from ratchet.sinks import delta, measuring
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.port import Applied, Delta, Taken, Touched
 from ratchet.sinks.types import POSITION, TXID, sql_column
@@ -69,8 +69,8 @@ class Copied(Kept, frozen=True):
         computed = {"_topic": _topic_name(of.topics, staged.c._partition), TXID.name: staged.c._txid}
         names = [c.name for c in into.columns]
         query = delta.select_rows(of.rows, self).with_only_columns(*(computed.get(n, staged.c.get(n)) for n in names))
-        statement = insert(into).from_select(names, query).execution_options(preserve_rowcount=True)
-        delta.check_count(of, self, conn.execute(statement).rowcount)
+        statement = insert(into).from_select(names, query)
+        delta.check_count(of, self, measuring.write(conn, statement, of.measurement))
         return self.noted(of)
 
     def replace(self, conn: Connection, of: Delta, head: int) -> None:
@@ -78,7 +78,7 @@ class Copied(Kept, frozen=True):
 
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
         if of.release is None:
-            conn.execute(delete(self.target).where(self.target.c._txid == of.txid))
+            measuring.write(conn, delete(self.target).where(self.target.c._txid == of.txid), of.measurement)
         return self.fold(conn, of)
 
 

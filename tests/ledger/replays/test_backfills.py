@@ -95,7 +95,7 @@ def test_backfill_replays_and_loads_its_period(loaded):
     box._append(records(2))
     succeeded, summary = box.complete(box.backfill(2))
     assert succeeded and box.values() == [-1, 2, 3, -3, 4, 2, -5, 2]
-    assert "transactions 2, 4." in summary and "sales 4 → 4" in summary and "Loaded transaction 6" in summary
+    assert "transactions 2, 4," in summary and "sales: 4 rows changed" in summary and "Loaded transaction 6" in summary
     assert box.verify() == []
 
 

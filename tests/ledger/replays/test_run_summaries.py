@@ -50,8 +50,9 @@ def test_span_and_changed_sinks(box):
     box.deploy(declare("fee bigint from correct"))
     _, summary = box.complete(box.backfill(9))
     assert "timestamps from 2025-03-01 01:00 until 2025-03-09 01:00:01 (Europe/Berlin)" in summary
-    assert "Changed sinks: sales, fees." in summary and "sales 2 → 2" in summary and "dead letters" not in summary
-    assert "same rows as before" in box.complete(box.backfill(9, clear=1))[1]
+    assert "sales: 2 rows changed. fees: 1 row changed. Unchanged: ids, counts, visits." in summary
+    assert "dead letters" not in summary
+    assert "Unchanged: sales, ids, counts, fees, visits." in box.complete(box.backfill(9, clear=1))[1]
     _, summary = box.complete(box.backfill(15))
     assert "by Kafka timestamp" in summary and "nothing was replayed" in summary
 
@@ -110,8 +111,9 @@ def test_release(box):
     box.commit()
     with box._ledger.begin() as conn:
         row = read_transaction(conn, "sales", 1, 1)
-    assert describe_commit(box._ledger, box.spec, row) == [
-        "Released 2 of 3 dead letters of transaction 1; 1 failed again."
+    assert describe_commit(box._ledger, box.spec, row)[:2] == [
+        "Released 2 of 3 dead letters of transaction 1; 1 failed again.",
+        "sales: 2 rows changed.",
     ]
 
 
@@ -122,7 +124,7 @@ def test_new_rows_omit_duplicates(box, monkeypatch, bulk_rows):
     box.commit([sale(1, on=1), sale(2, on=1)])
     box._append([sale(number, on=5) for number in (1, 2, 3, 3)])
     assert "New rows: sales 1, ids 4" in box.complete(box.backfill(5))[1]
-    assert "(may count duplicates), ids 4 → 4," in box.complete(box.backfill(5, clear=1))[1]
+    assert "Unchanged: sales, ids" in box.complete(box.backfill(5, clear=1))[1]
     assert box.verify() == []
 
 

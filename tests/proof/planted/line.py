@@ -196,7 +196,7 @@ PLANTS = [
     plant(
         "a revision leaves the older rows of an Append",
         "sinks/append_only.py",
-        "            _delete_rows(conn, of.txid, sink=self, pipeline=of.pipeline)\n",
+        "            measuring.write(conn, deletion, of.measurement)\n",
         "            pass\n",
     ),
     plant(

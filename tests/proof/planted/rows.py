@@ -109,8 +109,8 @@ PLANTS = [
     plant(
         "a revision leaves the older rows in a table of the user's own",
         "sinks/user_table.py",
-        "            conn.execute(delete(self.target).where(self.target.c._txid == of.txid))\n",
-        "            pass\n",
+        "measuring.write(conn, delete(self.target).where(self.target.c._txid == of.txid), of.measurement)",
+        "pass",
     ),
     plant(
         "a view stays without the columns that are added",

@@ -1,4 +1,4 @@
-"""Describes what replays and releases have changed, from the row counts and checksums in the ledger."""
+"""Describes what replays and releases have changed, from their records in the ledger."""
 
 from __future__ import annotations
 
@@ -12,12 +12,18 @@ from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.transactions import is_repair_row
 from ratchet.ledger.work import counted
+from ratchet.operate.effects import combined_changes
+from ratchet.operate.runs.change_text import describe_changes
 from ratchet.operate.snapshot.versions import time_ranges_of
 from ratchet.protocol.applied import voted
+from ratchet.protocol.code_versions import same_code
+from ratchet.protocol.repair import is_repair
 from ratchet.protocol.resends import describe_unsent
+from ratchet.protocol.sink_gaps import describe_skipped
 from ratchet.sinks.first import First
-from ratchet.sinks.lookup import sinks_of, totals_of
+from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.values.spans import spans
 
@@ -25,28 +31,66 @@ _Results = dict[int, tuple[int, int]]
 """The row count and checksum of each transaction that has rows for a sink."""
 
 
-def describe_replays(conn: Connection, spec: Pipeline, txids: Sequence[int], since: datetime) -> list[str]:
-    """Give the time span, changed sinks and new dead letters of the replays committed at or after `since`."""
+def replays_since(conn: Connection, pipeline: str, txids: Sequence[int], since: datetime) -> list[Transaction]:
+    """Return the transactions' replays that were committed at or after `since`, in that order."""
     c = transactions.c
-    query = select(c.txid, c.applied).where(c.pipeline == spec.name, among(c.txid, txids), c.revision > 0)
+    query = select(transactions).where(c.pipeline == pipeline, among(c.txid, txids), c.revision > 0)
     query = query.where(c.state == State.COMMITTED, c.releases.is_(None), c.committed_at >= since)
-    revisions = conn.execute(query).all()
-    if not (replayed := sorted({row.txid for row in revisions})):
+    return list(Transaction.all(conn.execute(query.order_by(c.committed_at))))
+
+
+def describe_replays(
+    conn: Connection, spec: Pipeline, txids: Sequence[int], since: datetime, requested: Period | None = None
+) -> list[str]:
+    """Give the changed rows and dates and the new dead letters of the replays committed at or after `since`."""
+    if not (revisions := replays_since(conn, spec.name, txids, since)):
         return []
+    replayed, changes = sorted({row.txid for row in revisions}), combined_changes(spec, revisions)
     before, after = _results(conn, spec, replayed, since), _results(conn, spec, replayed)
-    changed = [name for name in after if name != DEAD_LETTERS and before[name] != after[name]]
-    # Totals have no checksums, but each commit records how many groups it has changed.
-    written = {name for row in revisions if row.applied for name, result in row.applied.items() if result["rows"]}
-    changed += [totals.name for totals in totals_of(spec) if totals.name in written]
     counts = ", ".join(
-        f"{name} {_count(before[name]):,} → {_count(after[name]):,}{_caveat(spec, name)}" for name in after
+        f"{name} {_count(before[name]):,} → {_count(after[name]):,}{_caveat(spec, name)}"
+        for name in after
+        if _count(before[name]) != _count(after[name])
     )
+    # A span includes dates that did not change, so it is only a substitute.
+    is_dated = any(each.column for each in changes.values())
     return [
-        f"Replayed {describe_span(conn, spec, replayed)}.",
-        f"Changed sinks: {', '.join(changed)}." if changed else "Every sink received the same rows as before.",
+        *describe_changes(changes, requested),
+        *_describe_left_out(spec, revisions),
         *_describe_dead_letters(before[DEAD_LETTERS], after[DEAD_LETTERS]),
-        f"Rows before and after: {counts}.",
+        *([f"Rows before and after: {counts}."] if counts else []),
+        f"Replayed {spans(replayed) if is_dated else describe_span(conn, spec, replayed)}.",
         *describe_unsent(spec),
+    ]
+
+
+def _describe_left_out(spec: Pipeline, revisions: Sequence[Transaction]) -> list[str]:
+    return [
+        f"{sink.name} was left out of {spans(txids)}: {describe_skipped(spec, [sink.name])}."
+        for sink in sinks_of(spec)
+        if sink.key_columns
+        and (
+            txids := {
+                row.txid for row in revisions if sink.name not in (row.applied or {}) and not is_repair(row.applied)
+            }
+        )
+    ]
+
+
+def describe_same_code(conn: Connection, spec: Pipeline, txids: Sequence[int], since: datetime) -> list[str]:
+    """Warn if replayed transactions already had the spec's code before `since`, as after an unfinished deployment."""
+    c = transactions.c
+    query = select(transactions).where(c.pipeline == spec.name, among(c.txid, txids), c.state == State.COMMITTED)
+    query = query.where(c.applied.is_not(None), c.releases.is_(None), ~is_repair_row()).order_by(c.revision)
+    rows = Transaction.all(conn.execute(query))
+    new = {row.txid: row for row in rows}
+    old = {row.txid: row for row in rows if row.committed_at and row.committed_at < since}
+    comparable = (row for row in old.values() if row.decoder_version >= spec.source.corrected_in)
+    if not (same := [row.txid for row in comparable if same_code(conn, row, new[row.txid])]):
+        return []
+    return [
+        f"WARNING: the replay of {spans(same)} used the same code as the result that it replaced. If you changed the "
+        "code, wait until Airflow has the new version, and repeat these dates."
     ]
 
 

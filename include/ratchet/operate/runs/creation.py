@@ -18,6 +18,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.operate.replays.replay import STEP
+from ratchet.operate.runs.problems import why_unknown
 from ratchet.operate.runs.progress import up_to_date
 from ratchet.protocol import backlog, claims, fills, replays
 from ratchet.protocol.allocate import note_planned
@@ -50,13 +51,9 @@ def for_period(
         notes.append(f"Left out as voided: {spans(overlap.voided)}.")
     now: datetime = conn.execute(select(func.clock_timestamp())).scalar_one()
     since = min(since or now, now)
-    if line and load is not None:
-        if not (spec.event_time or backlog.is_cut(spec)):
-            # Otherwise that transaction can be months away from the run's date.
-            txids |= _own_transaction(conn, line, run)
-        if not run.clear_number and (kept := _current_and_final(conn, spec, line, sorted(txids), since)):
-            txids -= kept
-            notes.append(f"Kept {spans(kept)}, which came from the current code version and cannot be replayed.")
+    if line and load is not None and not (spec.event_time or backlog.is_cut(spec)):
+        # Otherwise that transaction can be months away from the run's date.
+        txids |= _own_transaction(conn, line, run)
     return replace(
         _new(conn, spec, run, "dates" if load is None else "backfill", since, sorted(txids)),
         period_start=period.start,
@@ -143,9 +140,7 @@ def extend(ledger: Ledger, spec: Pipeline, run: Run, request: Request) -> bool:
             return False
         overlap = overlapping(conn, spec, line, request.period, request.head)
         later = sorted({*overlap.committed, *(overlap.unknown if spec.event_time else ())} - set(request.txids))
-        settled = up_to_date(conn, spec, later, request.since) | _current_and_final(
-            conn, spec, line, later, request.since
-        )
+        settled = up_to_date(conn, spec, later, request.since)
         if added := [txid for txid in later if txid not in settled and txid <= request.until_txid]:
             reason = "it was processed before its period was requested"
             needed = _needed(conn, spec, line, added, request)
@@ -182,24 +177,7 @@ def _own_transaction(conn: Connection, line: Line, run: Run) -> set[int]:
     return set(conn.execute(query.where(t.revision == 0, t.state == State.COMMITTED)).scalars())
 
 
-def _current_and_final(conn: Connection, spec: Pipeline, line: Line, txids: list[int], since: datetime) -> set[int]:
-    """Select transactions that need not fail a date's first run in a pipeline that cannot replay."""
-    older = up_to_date(conn, spec, txids, None) - up_to_date(conn, spec, txids, since)
-    return set(Eligibility(conn, spec, line).refusals(sorted(older)))
-
-
 def _why_incomplete(spec: Pipeline, overlap: Overlap) -> str | None:
     if overlap.pruned:
         return "Pruned transactions may have records from this period, and their rows remain. Choose a later period."
-    if overlap.unknown and spec.event_time:
-        return (
-            f"The {spec.time_label} of {spans(overlap.unknown)} are unknown and may be from this period, because the "
-            "records could not be read or decoded. The old rows remain. Check Kafka and the format, choose a period "
-            f"after they were loaded, or select txids with `ratchet replay {spec.name} --from`."
-        )
-    if overlap.unknown:
-        return (
-            f"Kafka no longer has all records of {spans(overlap.unknown)}, which may be from this period, so the old "
-            f"rows remain. Choose a later period, or select other txids with `ratchet replay {spec.name} --from`."
-        )
-    return None
+    return why_unknown(spec, overlap.unknown) if overlap.unknown else None

@@ -2,29 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from sqlalchemy import Connection, func, or_, select
 
 from ratchet.ledger import letters, requests
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.period import Period
 from ratchet.ledger.requests import Request, among
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import events, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Run, clause, counted
+from ratchet.operate.effects import combined_changes
 from ratchet.operate.replays.advice import lookup_warning
 from ratchet.operate.runs import unloaded
-from ratchet.operate.runs.changes import describe_release, describe_replays, describe_rows, describe_span
-from ratchet.operate.runs.progress import problems, up_to_date
+from ratchet.operate.runs.change_text import describe_changes
+from ratchet.operate.runs.changes import (
+    describe_release,
+    describe_replays,
+    describe_rows,
+    describe_same_code,
+    describe_span,
+    replays_since,
+)
+from ratchet.operate.runs.coverage import Coverage, Status, coverage_of
+from ratchet.operate.runs.problems import problems
 from ratchet.operate.runs.retries import describe_retry
 from ratchet.operate.snapshot import gaps
 from ratchet.protocol import claims
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import coded, last_code, last_error
 from ratchet.protocol.time_ranges import has_range
+from ratchet.sinks.row_changes import RowChanges
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 
@@ -41,10 +53,23 @@ _TITLES = {
 class Outcome:
     succeeded: bool
     lines: tuple[str, ...]
+    changes: Mapping[str, RowChanges] = field(default_factory=dict[str, RowChanges])
+    """What the request's replays have changed in each sink, whichever run committed them."""
 
 
-def finish(ledger: Ledger, spec: Pipeline, run: Run, request: Request, failure: str | None = None) -> Outcome:
-    """End the run's claims, and decide from the ledger whether its request is done. `failure` is a task's failure."""
+def finish(
+    ledger: Ledger,
+    spec: Pipeline,
+    run: Run,
+    request: Request,
+    failure: str | None = None,
+    requested: Period | None = None,
+) -> Outcome:
+    """End the run's claims, and decide from the ledger whether its request is done.
+
+    `failure` is a task's failure. `requested` is the period of the whole Backfill, of which a run has only a part.
+    """
+    requested = requested if request.kind == "backfill" else request.period
     with ledger.begin() as conn:
         # The lock keeps a task that has outlived the run from taking another claim.
         line = lock_pipeline(conn, spec.name)
@@ -62,13 +87,18 @@ def finish(ledger: Ledger, spec: Pipeline, run: Run, request: Request, failure: 
             is_ahead = is_ahead or not awaits_turn
     with ledger.snapshot() as conn:
         cause = request.failure or (failure and _sentence(failure))
-        reasons = list(problems(conn, spec, replace(request, failure=cause)))
+        coverage, reasons = Coverage({}), [*filter(None, [cause]), "The pipeline is no longer in the ledger."]
+        if line := read_line(conn, spec.name):
+            coverage = coverage_of(conn, spec, line, request)
+            reasons = list(problems(conn, spec, line, replace(request, failure=cause), coverage))
+        changes, replayed = _replays(conn, spec, request, coverage, requested)
         success = "complete for the records already loaded" if unloaded.is_skipped(request) else "complete"
         title = f"{_title(spec, request)}: {'failed' if reasons else success}."
         wrong = (f"WARNING: {each.describe()}." for each in gaps.of_spec(conn, spec) if each.wrong)
-        lines = (title, *reasons, *wrong, *_results(conn, spec, request), *_clock(spec, request), *request.notes)
+        lines = (title, *reasons, *wrong, *request.notes, *replayed, *_loads(conn, spec, request))
+        lines += () if spec.event_time else tuple(_clock(spec, request))
     claims.settle(ledger, spec, run, succeeded=not reasons, reason=reasons[0] if reasons else None)
-    return Outcome(not reasons, lines)
+    return Outcome(not reasons, lines, changes)
 
 
 def preview(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
@@ -89,7 +119,7 @@ def describe_commit(ledger: Ledger, spec: Pipeline, row: Transaction) -> list[st
         return []
     with ledger.snapshot() as conn:
         if row.releases is not None:
-            return describe_release(conn, row)
+            return [*describe_release(conn, row), *describe_changes(combined_changes(spec, [row]))]
         if row.revision:
             return describe_replays(conn, spec, [row.txid], row.opened_at)
         count = letters.count(conn, spec.name, row.txid, "")
@@ -148,16 +178,27 @@ def _clock(spec: Pipeline, request: Request) -> list[str]:
     return [f"The dates select whole transactions by Kafka timestamp, not by {other}."] if request.period else []
 
 
-def _results(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
-    lines: list[str] = []
-    if done := sorted(up_to_date(conn, spec, request.txids, request.since)):
-        own = own_commits(conn, request)
-        starts = (read_transaction(conn, spec.name, *commit).opened_at for commit in own)
-        if since := request.since or min(starts, default=None):
-            lines += describe_replays(conn, spec, done, since)
-        by_others = set(done) - {txid for txid, _ in own}
+def _replays(
+    conn: Connection, spec: Pipeline, request: Request, coverage: Coverage, requested: Period | None
+) -> tuple[dict[str, RowChanges], list[str]]:
+    changes, lines, own = dict[str, RowChanges](), list[str](), own_commits(conn, request)
+    starts = (read_transaction(conn, spec.name, *commit).opened_at for commit in own)
+    if request.txids and (since := request.since or min(starts, default=None)):
+        revisions = replays_since(conn, spec.name, request.txids, since)
+        changes = combined_changes(spec, revisions)
+        lines += describe_same_code(conn, spec, [row.txid for row in revisions], since) if request.period else []
+        lines += describe_replays(conn, spec, request.txids, since, requested)
+    if done := set(coverage.having(Status.DONE)).intersection(request.txids):
+        by_others = done - {txid for txid, _ in own}
         shared = f" Other runs processed {spans(by_others)}." if by_others else ""
-        lines.append(f"Up to date with code version {spec.code_hash}: {spans(done)}.{shared}")
+        lines.append(f"Code version: {spec.code_hash}.{shared}")
+    if kept := coverage.having(Status.UNAFFECTED):
+        lines.append(f"Kept {spans(kept)}, which came from the current code version and cannot be replayed.")
+    return changes, lines
+
+
+def _loads(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
+    lines: list[str] = []
     line = read_line(conn, spec.name)
     c, last = transactions.c, min(request.until_txid, line.head if line else 0)
     originals = select(c.txid).where(c.pipeline == spec.name, c.revision == 0).order_by(c.txid)

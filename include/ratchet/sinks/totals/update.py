@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from datetime import date
+
 import sqlalchemy as sa
 from sqlalchemy import Connection, FromClause, Table, func, select, union_all
 from sqlalchemy.dialects.postgresql import insert
 
+from ratchet.sinks.dates import DateColumn
 from ratchet.sinks.key_search import KeySearch
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import count_rows, has_null, temporary
 from ratchet.sinks.planning import make_room, opaque
 from ratchet.sinks.port import Applied, Delta, Touched
+from ratchet.sinks.row_changes import RowChanges
 from ratchet.sinks.totals import key_log
 from ratchet.sinks.totals.sink import ROWS, Query, Totals, value_count
 from ratchet.sinks.types import ALL, TXID
@@ -55,7 +59,7 @@ class TotalsUpdate:
             self._difference = self._plan(revised)
             self._corrections = totals.corrections() if self._difference is None else None
 
-    def apply(self, revision: int, *, log: bool) -> Applied:
+    def apply(self, revision: int, *, log: bool, column: DateColumn | None = None) -> Applied:
         """Write the changed groups after the parent's merge, and return the commit's record of them."""
         conn, totals, commit = self._conn, self._totals, (self._delta.txid, revision)
         groups, search = self._corrections, KeySearch.scanning(totals.target, totals.key_names)
@@ -68,11 +72,14 @@ class TotalsUpdate:
             search = KeySearch.indexed(conn, totals.target, totals.key_names, difference)
             stored = select(*search.rows(difference).c[*difference.c.keys()])
             groups = select(_summed(totals, select(difference), stored)).cte("_groups")
-        changed = 0 if groups is None else _store(conn, totals, groups, search, commit[0], commit if log else None)
+        log_as = commit if log else None
+        by_date = {} if groups is None else _store(conn, totals, groups, search, commit[0], log_as, column)
+        changed = sum(by_date.values())
+        changes = RowChanges.of(column, by_date, changed, "exact").to_applied() if revision else {}
         for table in self._temporary:
             table.drop(conn)
         logged = {key_log.COUNT: changed + key_log.take_over(conn, totals, commit)} if log else {}
-        return {"rows": changed, "columns": list(map(str, totals.declared)), **logged}
+        return {"rows": changed, "columns": list(map(str, totals.declared)), **logged, **changes}
 
     def _plan(self, revised: Touched | None) -> Query | None:
         """Save what the merge will overwrite, and return the query for the difference, or None if a scan is cheaper."""
@@ -147,7 +154,7 @@ def recompute(conn: Connection, totals: Totals, last_txid: int, *, log: bool) ->
     if not txid:
         return conn.execute(sa.delete(totals.target)).rowcount
     search = KeySearch.scanning(totals.target, totals.key_names)
-    return _store(conn, totals, totals.corrections(), search, txid, key_log.MIGRATION if log else None)
+    return sum(_store(conn, totals, totals.corrections(), search, txid, key_log.MIGRATION if log else None).values())
 
 
 def _summed(totals: Totals, *terms: Query) -> FromClause:
@@ -157,9 +164,15 @@ def _summed(totals: Totals, *terms: Query) -> FromClause:
 
 
 def _store(
-    conn: Connection, totals: Totals, groups: FromClause, search: KeySearch, txid: int, log_as: key_log.Commit | None
-) -> int:
-    """Write the groups, delete the empty ones, and return the number of both."""
+    conn: Connection,
+    totals: Totals,
+    groups: FromClause,
+    search: KeySearch,
+    txid: int,
+    log_as: key_log.Commit | None,
+    column: DateColumn | None = None,
+) -> dict[date | None, int]:
+    """Write the groups, delete the empty ones, and return the number of both by date."""
     table, keys = totals.target, totals.key_names
     values: dict[str, sa.ColumnElement] = {**dict(groups.c.items()), TXID.name: sa.literal(txid, sa.BigInteger)}
     for name in (column.name for column in totals.columns_of("sum")):
@@ -174,5 +187,6 @@ def _store(
         *search.deletions(empty),
         *([key_log.entries(totals, groups, log_as)] if log_as else []),
     ]
-    count = select(func.count()).select_from(groups)
-    return conn.execute(count.add_cte(*(statement.cte() for statement in statements))).scalar_one()
+    day = column.local_date(groups.c[column.name]) if column else sa.cast(sa.null(), sa.Date)
+    counts = select(day, func.count()).select_from(groups).group_by(day)
+    return {day: count for day, count in conn.execute(counts.add_cte(*(statement.cte() for statement in statements)))}
