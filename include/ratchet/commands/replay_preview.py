@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict, replace
 from functools import partial
 
@@ -13,8 +13,9 @@ from ratchet.commands.output import print_lines
 from ratchet.commands.progress import progress
 from ratchet.commands.retained_offsets import retained_offsets
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.replays.advice import lookup_warning
-from ratchet.operate.replays.diff import Difference, differences, lines_of
+from ratchet.operate.replays import impact
+from ratchet.operate.replays import preview as previews
+from ratchet.operate.replays.advice import UNDECLARED_LOOKUPS, lookup_warning
 from ratchet.operate.replays.plan import Selection, describe, plan
 from ratchet.spec.pipeline import Pipeline
 
@@ -32,14 +33,20 @@ def preview(ledger: Ledger, spec: Pipeline, selection: Selection, *, as_json: bo
         planned = plan(conn, spec, selection, partial(retained_offsets, spec))
     if planned.txids and not spark:
         planned = replace(planned, notes=(*planned.notes, _WITHOUT_SPARK))
-    # The comparison of a txid range reports the transactions that it leaves out.
-    print_lines(
-        describe(replace(planned, notes=tuple(lookup_warning(spec))) if spark and txids else planned), err=as_json
-    )
     if spark and (compared := txids or planned.txids):
-        results = _compare(ledger, spec, spark, compared, selection, err=as_json)
-        planned = replace(planned, differences=tuple(results))
-    fails = bool(planned.problems) or any(each.fails for each in planned.differences or ())
+        # The comparison shows the effect of lookups, and reports the transactions that a txid range leaves out.
+        notes = tuple(note for note in (lookup_warning(spec) if txids else planned.notes) if note != UNDECLARED_LOOKUPS)
+        lines = describe(replace(planned, notes=notes))
+        try:
+            result = compare(ledger, spec, spark, compared, selection)
+            lines = [*impact.describe(result.impact), "", *lines, *result.describe_transactions()]
+        finally:
+            print_lines(lines, err=as_json)
+        planned = replace(planned, differences=result.differences, impact=result.impact)
+    else:
+        print_lines(describe(planned), err=as_json)
+    problems = planned.lasting_problems if planned.txids else planned.problems
+    fails = bool(problems or (planned.impact and planned.impact.failures))
     if txids and not planned.txids and not planned.differences:
         print_lines([f"{spec.name}: the replay would fail, because nothing can be queued"], err=True)
         fails = True
@@ -50,31 +57,29 @@ def preview(ledger: Ledger, spec: Pipeline, selection: Selection, *, as_json: bo
     print_tried(planned.differences or (), fails, as_json)
 
 
-def _compare(
-    ledger: Ledger, spec: Pipeline, spark: str, txids: Sequence[int], selection: Selection, *, err: bool
-) -> Iterator[Difference]:
-    from ratchet.spark.engine import session_for
-    from ratchet.spark.slice import encode
-
-    connections = servers(spec)
+def compare(
+    ledger: Ledger,
+    spec: Pipeline,
+    spark: str,
+    txids: Sequence[int],
+    selection: Selection,
+    *,
+    omit: previews.Omitted | None = None,
+) -> previews.Preview:
+    """Reprocess the transactions on the Spark Connect server at `spark`, and show the progress."""
     with (
         progress(f"{spec.name}: reprocessing", len(txids)) as reporter,
-        session_for(spec, spark, connections.kafka, preview=True) as session,
+        previews.spark_reprocessor(spec, spark, servers(spec)) as reprocess,
     ):
-        again = partial(encode, session, spec, servers=connections)
-        for txid in txids:
-            for result in differences(
-                ledger,
-                spec,
-                lambda works, take: again(works, take=take),
-                txid,
-                txid,
-                voided=selection.voided,
-                accept_loss=selection.accept_loss,
-            ):
-                if isinstance(result, Difference):
-                    typer.echo("\n".join(lines_of(result)), err=err)
-                    yield result
-                else:
-                    typer.echo(f"skipping transaction {txid}: {result[1]}", err=err)
-            reporter.step()
+        return previews.preview(
+            ledger,
+            spec,
+            reprocess,
+            txids,
+            period=selection.period,
+            timezone=selection.timezone,
+            voided=selection.voided,
+            accept_loss=selection.accept_loss,
+            omit=omit,
+            step=reporter.step,
+        )

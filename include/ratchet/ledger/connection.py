@@ -130,12 +130,17 @@ class Ledger:
             raise
 
     @contextmanager
-    def snapshot(self) -> Generator[Connection]:
-        """One database transaction that only reads, and sees one moment throughout."""
-        options = {"isolation_level": "REPEATABLE READ", "postgresql_readonly": True}
+    def snapshot(self, *, temporary_tables: bool = False) -> Generator[Connection]:
+        """One database transaction that only reads, and sees one moment throughout.
+
+        With `temporary_tables` it can also write, and is rolled back.
+        """
+        options = {"isolation_level": "REPEATABLE READ", "postgresql_readonly": not temporary_tables}
         # A reader holds up nobody, and may take its time between two queries.
         with self._begin(self.engine.execution_options(**options), 0) as conn:
             yield conn
+            if temporary_tables:
+                conn.rollback()
 
     @contextmanager
     def _begin(self, engine: Engine, idle_seconds: int) -> Generator[Connection]:

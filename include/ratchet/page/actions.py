@@ -21,8 +21,8 @@ from ratchet.operate.dates import parse_period
 from ratchet.operate.delivery import destinations
 from ratchet.operate.outcome import Outcome, lines_of
 from ratchet.operate.reason import parse_reason
+from ratchet.operate.replays import impact, release, replaced, replay
 from ratchet.operate.replays import plan as replay_plan
-from ratchet.operate.replays import release, replaced, replay
 from ratchet.page import replays
 from ratchet.page.access import MAY_MOVE, OWN_SITE, User
 from ratchet.page.queries import pipeline_cache
@@ -166,10 +166,7 @@ def accept_loss(request: Request, dag_id: str, user: User, body: Move) -> JSONRe
 
 @router.post("/replay")
 def ask_for_replay(request: Request, dag_id: str, user: User, body: OfReplay) -> JSONResponse:
-    """Queue replays. The dry run also describes the results that they would replace.
-
-    The API server does not run transforms, so it names the command that compares the rows.
-    """
+    """Queue replays. The dry run also describes the results that they would replace."""
     first, last = body.first, body.last
     if first is None or last is None:
         return _replay_selection(request, dag_id, user.get_name(), body)
@@ -191,18 +188,35 @@ def _replay_selection(request: Request, dag_id: str, who: str, body: OfReplay) -
     """Preview or queue a replay by date or staleness."""
     spec, ledger, reason = _prepare(request, dag_id, body)
     baseline = replays.Baseline.of(ledger, spec.name, None if body.dry_run else body.confirm)
-    period = None if body.from_time is None else parse_period(body.from_time, body.to_time, spec.timezone, baseline.at)
-    selection = replay_plan.Selection(period, body.stale, body.voided)
+    selection = _selection(spec, body, baseline)
     plan = replays.plan(ledger, spec, selection, baseline.head, scan=body.dry_run)
     # On a busy topic, other transactions are in flight by the time of the confirmation.
-    lasting = [each for each in plan.problems if not each.startswith(replay_plan.UNCOMMITTED)]
-    confirm = _digest(spec, body, [plan.txids, lasting, plan.code]) + baseline.suffix
+    confirm = _digest(spec, body, [plan.txids, plan.lasting_problems, plan.code]) + baseline.suffix
     if body.dry_run:
         summary = summarize_plan(plan, replays.dry_run_command(spec.name, selection))
         text = {"said": replay_plan.describe(plan), "summary": summary}
         return json_response({**document(plan), **text, "dry_run": True, "confirm": confirm})
     _check_confirmed(spec, body, confirm)
     return _respond(replay_plan.queue(ledger, spec, plan, reason, who), None)
+
+
+@router.post("/compare-replay")
+def compare_replay(request: Request, dag_id: str, body: OfReplay) -> JSONResponse:
+    """Run the transform, and return the rows by date and the totals that a replay would change. Nothing is changed."""
+    spec, ledger, _ = _prepare(request, dag_id, body.model_copy(update={"dry_run": True}))
+    baseline = replays.Baseline.of(ledger, spec.name, body.confirm)
+    selection = _selection(spec, body, baseline)
+    plan = replays.plan(ledger, spec, selection, baseline.head, scan=body.confirm is None)
+    result = replays.compare(ledger, spec, plan.txids, selection)
+    if isinstance(result, str):
+        return json_response({"impact": None, "warnings": [f"The rows were not compared: {result}"]})
+    return json_response({"impact": document(result), "warnings": [*result.failures, *impact.warnings(result)]})
+
+
+def _selection(spec: Pipeline, body: OfReplay, baseline: replays.Baseline) -> replay_plan.Selection:
+    period = None if body.from_time is None else parse_period(body.from_time, body.to_time, spec.timezone, baseline.at)
+    txids = range(body.first, body.last + 1) if body.first and body.last else None
+    return replay_plan.Selection(period, body.stale, body.voided, txids)
 
 
 @router.post("/cancel-replay")

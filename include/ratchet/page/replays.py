@@ -11,9 +11,9 @@ from time import monotonic
 
 from sqlalchemy import func, select
 
-from ratchet.airflow.connections import format_endpoints, kafka_properties
+from ratchet.airflow.connections import format_endpoints, kafka_properties, servers, spark_target
 from ratchet.errors import NotRevisable, RatchetError, SettingsError
-from ratchet.ledger import schema
+from ratchet.ledger import iam, schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.requests import among
@@ -21,8 +21,10 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.replays import plan as replay_plan
 from ratchet.operate.replays import time_scan
+from ratchet.operate.replays.impact import Impact
 from ratchet.operate.replays.plan import ReplayPlan, Selection
 from ratchet.operate.snapshot.versions import summaries
+from ratchet.page import comparison
 from ratchet.source.kafka import Kafka
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -75,6 +77,17 @@ def plan(ledger: Ledger, spec: Pipeline, selection: Selection, head: int, *, sca
         raise NotRevisable(f"{spec.name}: nothing to replay: {reasons}.")
     listed = tuple(each for each in result.transactions if each.txid in txids)
     return replace(result, txids=txids, transactions=listed, notes=(*notes, *result.notes))
+
+
+def compare(ledger: Ledger, spec: Pipeline, txids: tuple[int, ...], selection: Selection) -> Impact | str:
+    """Return the impact of replaying the transactions, or the reason why it is unknown."""
+    try:
+        if not (target := spark_target(spec.spark)).connect:
+            return "that needs Spark Connect"
+        job = comparison.Job(spec.name, txids, selection, iam.renewed(ledger.url), target.url, servers(spec))
+    except RatchetError as error:
+        return str(error)
+    return comparison.compare(job)
 
 
 def retained_offsets(spec: Pipeline, line: Line) -> TopicOffsets | None:

@@ -42,7 +42,7 @@ def summarize_replaced(current: Replaced, spec: Pipeline, first: int, last: int,
             f"Previous code version of {spans(txids)}: {code}{' (unchanged)' if code == spec.code_hash else ''}"
             for code, txids in current.codes.items()
         ),
-        f"To compare the rows first: `ratchet replay {spec.name} {options}`",
+        f"To compare the rows in a terminal: `ratchet replay {spec.name} {options}`",
     ]
 
 
@@ -54,7 +54,7 @@ def summarize_plan(plan: ReplayPlan, command: str) -> list[str]:
         *([f"Already queued: {spans(plan.pending)}"] if plan.pending else []),
         f"Replaces: {_rows(plan.rows)}",
         *(note[0].upper() + note[1:] for note in plan.notes),
-        f"To compare the rows first: `{command}`",
+        f"To compare the rows in a terminal: `{command}`",
     ]
 
 

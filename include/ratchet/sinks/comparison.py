@@ -17,15 +17,21 @@ from ratchet.ledger.connection import driver_of
 from ratchet.sinks import catalog, delta
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.binary import COPY_BEGINS, COPY_ENDS
+from ratchet.sinks.dates import date_column
+from ratchet.sinks.impact import as_text
 from ratchet.sinks.keys import temporary
+from ratchet.sinks.planning import Query
 from ratchet.sinks.port import Sink, Voted
 from ratchet.sinks.types import sql_column
 from ratchet.sinks.writer import refusals_told
+from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.types import Array, String
 from ratchet.values.withheld import WITHHELD
 
 EXAMPLES = 5
 """The number of differing rows to show per sink and transaction."""
+_TXID_SETTING = "ratchet.candidate_txid"
+_CONTEXT_LENGTH = 60
 
 
 @dataclass(frozen=True)
@@ -38,6 +44,8 @@ class Example:
     what: str
     named: dict[str, object]
     columns: dict[str, tuple[object, object]]
+    context: dict[str, str] = field(default_factory=dict[str, str])
+    """The row's first column and its date column, by which a person can recognize it."""
 
     @property
     def withheld(self) -> Example:
@@ -48,7 +56,9 @@ class Example:
     def __str__(self) -> str:
         position = ", ".join(f"{name.removeprefix('_')} {value}" for name, value in self.named.items())
         details = ", ".join(f"{name} {before} → {after}" for name, (before, after) in self.columns.items())
-        return f"{self.what}: {position}" + (f": {details}" if details and self.what == "changed" else "")
+        context = ", ".join(f"{name} {value}" for name, value in self.context.items())
+        text = f"{self.what}: {position}" + (f": {details}" if details and self.what == "changed" else "")
+        return f"{text} ({context})" if context else text
 
 
 @dataclass(frozen=True)
@@ -66,6 +76,8 @@ class SinkDifference:
     examples: tuple[Example, ...]
     cleared: dict[str, int] = field(default_factory=dict[str, int])
     """The number of values in each column that the sink no longer declares. `changed` does not count them."""
+    is_share: bool = False
+    """Whether the values are one transaction's share of totals, which readers never see."""
 
     @property
     def is_same(self) -> bool:
@@ -80,9 +92,14 @@ class SinkDifference:
         return f"{self.sink}: {details}; {self.before:,} {self.counts} before, {self.after:,} after"
 
 
-def create_candidate_table(conn: Connection, sink: Sink, txid: int) -> Table:
-    """Create a temporary table like the sink's delta table, with constant defaults for the columns a writer adds."""
-    defaults = {"_txid": str(txid), "_writer": "0", "_source": "0", "_pipeline": "''"}
+def create_candidate_table(conn: Connection, sink: Sink) -> Table:
+    """Create a temporary table like the sink's delta table, with defaults for the columns a writer adds."""
+    defaults = {
+        "_txid": f"current_setting('{_TXID_SETTING}')::bigint",
+        "_writer": "0",
+        "_source": "0",
+        "_pipeline": "''",
+    }
     columns = [sql_column(c) for c in sink.stored]
     for column in columns:
         if column.name in {c.name for c in sink.added}:
@@ -93,8 +110,9 @@ def create_candidate_table(conn: Connection, sink: Sink, txid: int) -> Table:
     return table
 
 
-def copy(conn: Connection, into: Table, sink: Sink, parts: Iterable[bytes]) -> None:
+def copy(conn: Connection, into: Table, sink: Sink, txid: int, parts: Iterable[bytes]) -> None:
     """Load rows of the written columns, given in binary COPY format without the header and trailer."""
+    conn.execute(select(func.set_config(_TXID_SETTING, str(txid), True)))
     columns = sql.SQL(", ").join(sql.Identifier(c.name) for c in sink.written)
     statement = sql.SQL("copy {} ({}) from stdin (format binary)").format(sql.Identifier(into.name), columns)
     # A lost connection must not be reported as a fault of the transform.
@@ -116,15 +134,15 @@ def _translate_connection_errors() -> Iterator[None]:
         raise LedgerUnreachable(f"dry run: the ledger did not respond: {str(error).strip()}") from error
 
 
-def compare(conn: Connection, pipeline: str, sink: Sink, candidate: Table, txid: int) -> SinkDifference:
+def compare(conn: Connection, spec: Pipeline, sink: Sink, candidate: Table, txid: int) -> SinkDifference:
     """Compare a transaction's rows in the sink with those in `candidate`.
 
     Raises Refused if the candidate rows repeat a position, because their vote would be rejected.
     """
     names = list(sink.identity)
     _check_repeated(conn, sink, candidate)
-    old = _with_c_collation(sink, sink.one_each(sink.rows_of(pipeline, txid).subquery("kept")))
-    new = _with_c_collation(sink, sink.one_each(select(candidate).subquery("tried")))
+    old = with_c_collation(sink, sink.one_each(sink.rows_of(spec.name, txid).subquery("kept")))
+    new = with_c_collation(sink, sink.one_each(select(candidate).subquery("tried")))
     # EXCEPT treats nulls as equal and can use a hash table.
     old_only, new_only = (
         temporary(conn, delta.index_name(side, candidate.name), _nullable(sink)) for side in ("gone", "fresh")
@@ -151,9 +169,21 @@ def compare(conn: Connection, pipeline: str, sink: Sink, candidate: Table, txid:
         conn.execute(select(func.count()).select_from(rows.subquery())).scalar_one() for rows in (old, new)
     )
     samples = conn.execute(select(presence).order_by(*(presence.c[n] for n in names)).limit(EXAMPLES)).mappings().all()
-    examples = tuple(_example(conn, sink, old_only, new_only, {n: row[n] for n in names}) for row in samples)
+    examples = tuple(_example(conn, spec, sink, old_only, new_only, {n: row[n] for n in names}) for row in samples)
     counts = "keys" if sink.key_names else "rows"
-    return SinkDifference(sink.name, counts, before, after, added, removed, changed, examples)
+    return SinkDifference(
+        sink.name, counts, before, after, added, removed, changed, examples, is_share=not sink.has_positions
+    )
+
+
+def appended_versions(
+    pipeline: str, sink: Sink, candidate: Table, txid: int, cleared: Iterable[str]
+) -> tuple[Query, Query]:
+    """Select a transaction's rows before and after a replay. Rows with a value in a `cleared` column differ."""
+    loses_value = sa.or_(sa.false(), *(sa.column(name).is_not(None) for name in cleared))
+    before = sink.rows_of(pipeline, txid).add_columns(loses_value.label("_loses_value"))
+    after = sink.one_each(candidate).add_columns(sa.false().label("_loses_value"))
+    return with_c_collation(sink, before), with_c_collation(sink, after)
 
 
 def cleared_values(conn: Connection, pipeline: str, sink: Sink, committed: Voted | None) -> dict[str, int]:
@@ -181,7 +211,7 @@ def _check_repeated(conn: Connection, sink: Sink, candidate: Table) -> None:
         )
 
 
-def _with_c_collation(sink: Sink, rows: sa.Select[Any]) -> sa.Select[Any]:
+def with_c_collation(sink: Sink, rows: sa.Select[Any]) -> sa.Select[Any]:
     """Select the rows with text compared bytewise, as in Arrow. A user's table may have another collation."""
     subquery = rows.subquery()
     texts = {c.name for c in sink.written if isinstance(c.type, String) or c.type == Array(String())}
@@ -197,7 +227,9 @@ def _nullable(sink: Sink) -> list[sa.Column[Any]]:
     return [sa.Column(c.name, sql_column(c).type) for c in sink.written]
 
 
-def _example(conn: Connection, sink: Sink, old_only: Table, new_only: Table, identity: dict[str, object]) -> Example:
+def _example(
+    conn: Connection, spec: Pipeline, sink: Sink, old_only: Table, new_only: Table, identity: dict[str, object]
+) -> Example:
     before, after = (_row(conn, side, identity) for side in (old_only, new_only))
     change = "changed" if before and after else "removed" if before else "added"
     differences = {
@@ -205,7 +237,12 @@ def _example(conn: Connection, sink: Sink, old_only: Table, new_only: Table, ide
         for c in sink.written
         if c.name not in identity and not _are_equal((before or {}).get(c.name), (after or {}).get(c.name))
     }
-    return Example(change, identity, differences)
+    row, dated = before or after or {}, date_column(spec, sink)
+    names = [] if sink.kind == "dead_letters" else [sink.declared[0].name, *([dated.name] if dated else [])]
+    shown = {*identity, *(differences if change == "changed" else ())}
+    texts = {name: as_text(row.get(name), spec.timezone) for name in names if name not in shown}
+    context = {name: text for name, text in texts.items() if text and len(text) <= _CONTEXT_LENGTH}
+    return Example(change, identity, differences, context)
 
 
 def _row(conn: Connection, table: Table, identity: dict[str, object]) -> dict[str, object] | None:

@@ -19,6 +19,7 @@ from ratchet.spec.quoting import command_for
 from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
 
+UNDECLARED_LOOKUPS = "Only the records are kept, so any lookups in the transform may have changed since the load"
 _EXAMINED = 1_000
 """A migration holds table locks, so it examines only this many transactions."""
 
@@ -50,7 +51,7 @@ def lookup_warning(spec: Pipeline) -> list[str]:
     if names := ", ".join(spec.lookups):
         return [f"WARNING: a replay reads the current data of the lookups ({names}), which may have changed"]
     if spec.keep_records and spec.transform_modules:
-        return ["Only the records are kept, so any lookups in the transform may have changed since the load"]
+        return [UNDECLARED_LOOKUPS]
     return []
 
 

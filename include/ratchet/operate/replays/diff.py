@@ -1,4 +1,4 @@
-"""Previews a replay by comparing the current code's rows with the committed ones."""
+"""Compares the current code's rows with the committed ones, one transaction at a time."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import newest_revision, read_line
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.operate.replays import replay
+from ratchet.operate.replays.candidates import Candidates
 from ratchet.protocol import code_versions, row_limits
 from ratchet.protocol.applied import newest_applied, newest_whole, voted_of
 from ratchet.protocol.eligibility import Eligibility
@@ -39,6 +40,7 @@ RowConsumer = Callable[[Sink, Iterator[bytes]], None]
 """Receives a sink's rows as chunks of binary COPY data."""
 Reprocessor = Callable[[Sequence[SliceWork], RowConsumer], None]
 """Reprocesses slices, and calls the consumer for each sink that receives rows."""
+DISTURBED = "changed during the comparison. Repeat the dry run."
 
 
 @dataclass(frozen=True)
@@ -57,14 +59,7 @@ class Difference:
     repairs: tuple[str, ...] = ()
     """The detached direct sinks that the replay is limited to, if a full replay is impossible."""
     totals: dict[str, str] = field(default_factory=dict[str, str])
-    """The parent of each `of=` total. Only a commit computes totals, so they are not compared."""
-
-    def describe_totals(self) -> list[str]:
-        changed = {each.sink for each in self.sinks if not each.is_same}
-        return [
-            f"{name}: not compared, but follows {parent}, which {'changes' if parent in changed else 'is unchanged'}"
-            for name, parent in self.totals.items()
-        ]
+    """The parent of each `of=` total."""
 
 
 def lines_of(difference: Difference) -> list[str]:
@@ -74,9 +69,8 @@ def lines_of(difference: Difference) -> list[str]:
     lines: list[str] = []
     for each in difference.sinks:
         lines.append(f"transaction {difference.txid}: {each}")
-        lines += [f"    {example}" for example in each.examples]
+        lines += [f"    {example}" for example in each.examples if not each.is_share]
     notes = [replay.describe_repair(difference.repairs)] if difference.repairs else []
-    notes += difference.describe_totals()
     notes += [f"{sink}: not compared, because its rows are not in PostgreSQL" for sink in difference.not_compared]
     notes += [f"replaces up to {counted(rows, 'row')} in {address}" for address, rows in difference.replaced.items()]
     notes += [f"{name}: not inspected; its own code decides what is deleted" for name in difference.not_inspected]
@@ -92,12 +86,13 @@ def differences(
     *,
     voided: bool = False,
     accept_loss: bool = False,
+    candidates: Candidates | None = None,
 ) -> Iterator[Difference | tuple[int, str]]:
     """Yield the changes that replaying each transaction from `first` to `last` would make, without applying them.
 
     Yields (txid, reason) for a transaction that would be skipped. New rows go into temporary tables, so memory is
     bounded by one Spark task's output. Gates and rules that span transactions are not evaluated. Raises NotRevisable or
-    IllegalMove as a replay would.
+    IllegalMove as a replay would. `candidates` also receives the new rows.
     """
     with ledger.begin() as conn:
         validation.probe(conn, spec)
@@ -108,7 +103,7 @@ def differences(
     yield from left_out
     for txid in wanted:
         try:
-            yield _compare_transaction(ledger, spec, reprocess, txid, accept_loss)
+            yield _compare_transaction(ledger, spec, reprocess, txid, accept_loss, candidates)
         except NotRevisable as error:
             yield txid, str(error)
         except (*GONE, BadRow, KeptRecordsDamaged, Refused, ReplayLoss, TransformError) as error:
@@ -118,7 +113,7 @@ def differences(
 
 
 def _compare_transaction(
-    ledger: Ledger, spec: Pipeline, reprocess: Reprocessor, txid: int, accept_loss: bool
+    ledger: Ledger, spec: Pipeline, reprocess: Reprocessor, txid: int, accept_loss: bool, candidates: Candidates | None
 ) -> Difference:
     with ledger.begin(dry_run=True) as conn:
         be_patient(conn)
@@ -131,20 +126,24 @@ def _compare_transaction(
         repairs = _eligibility(conn, spec).repairs(txid)
         affected = [sink for sink in sinks_of(spec) if not repairs or sink.name in repairs]
         sinks = [sink for sink in affected if not sink.is_direct]
-        temporary = {sink.name: comparison.create_candidate_table(conn, sink, txid) for sink in sinks}
-        reprocess(
-            work,
-            lambda sink, parts: (
-                comparison.copy(conn, temporary[sink.name], sink, parts) if sink.name in temporary else None
-            ),
-        )
+        temporary = {sink.name: comparison.create_candidate_table(conn, sink) for sink in sinks}
+
+        def take(sink: Sink, parts: Iterator[bytes]) -> None:
+            if sink.name in temporary:
+                parts = candidates.spooled(sink, txid, parts) if candidates else parts
+                comparison.copy(conn, temporary[sink.name], sink, txid, parts)
+
+        reprocess(work, take)
         compared = [
             replace(
-                comparison.compare(conn, spec.name, sink, temporary[sink.name], txid),
+                comparison.compare(conn, spec, sink, temporary[sink.name], txid),
                 cleared=comparison.cleared_values(conn, spec.name, sink, voted_of(conn, spec.name, sink, txid)),
             )
             for sink in sinks
         ]
+        if candidates:
+            for sink, difference in zip(sinks, compared, strict=True):
+                candidates.add(conn, sink, txid, temporary[sink.name], difference)
         _check_unchanged(conn, spec, txid, applied)
         if spec.private:
             compared = [
@@ -189,4 +188,4 @@ def _check_unchanged(conn: Connection, spec: Pipeline, txid: int, applied: int |
     """Raise NotRevisable if the deltas were compacted, expired or replaced during the comparison."""
     _eligibility(conn, spec).check_commit(txid)
     if newest_applied(conn, spec.name, txid) != applied:
-        raise NotRevisable(f"{spec.name}: transaction {txid} changed during the comparison. Repeat the dry run.")
+        raise NotRevisable(f"{spec.name}: transaction {txid} {DISTURBED}")

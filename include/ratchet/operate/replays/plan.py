@@ -19,6 +19,7 @@ from ratchet.ledger.work import clause, counted
 from ratchet.operate.replays import replay
 from ratchet.operate.replays.advice import lookup_warning, pruned_gaps
 from ratchet.operate.replays.diff import Difference
+from ratchet.operate.replays.impact import Impact
 from ratchet.operate.replays.replay import Asked
 from ratchet.operate.snapshot.staleness import stale_transactions
 from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries
@@ -52,7 +53,8 @@ class ReplayPlan:
     """The transactions that a replay would process, `txids`, of which `pending` are already queued.
 
     `transactions` describes the first 100, and `rows` counts the current rows of all by sink. `problems` lists the
-    parts of the selection that cannot be replayed. `differences` is None unless Spark has computed the new rows.
+    parts of the selection that cannot be replayed. `impact` has the changes that readers would see, and `differences`
+    has each transaction's own. Both are None unless Spark has computed the new rows.
     """
 
     pipeline: str
@@ -68,6 +70,12 @@ class ReplayPlan:
     notes: tuple[str, ...]
     problems: tuple[str, ...]
     differences: tuple[Difference, ...] | None = None
+    impact: Impact | None = None
+
+    @property
+    def lasting_problems(self) -> tuple[str, ...]:
+        """The problems that the next commit does not solve."""
+        return tuple(each for each in self.problems if not each.startswith(UNCOMMITTED))
 
 
 def plan(conn: Connection, spec: Pipeline, selection: Selection, offsets: Offsets | None = None) -> ReplayPlan:
@@ -119,7 +127,8 @@ def describe(preview: ReplayPlan) -> list[str]:
         lines.append(f"{name}: nothing would be replayed")
     if preview.pending:
         lines.append(f"{name}: already queued: {spans(preview.pending)}")
-    return lines + replay.describe_gaps(name, preview.notes, preview.problems)
+    warnings = [f"WARNING: {each}" for each in preview.problems if each not in preview.lasting_problems]
+    return lines + replay.describe_gaps(name, [*preview.notes, *warnings], preview.lasting_problems)
 
 
 def queue(

@@ -2,6 +2,7 @@ import { createContext, type ReactNode, useContext, useEffect, useRef, useState 
 import { type ActionResult, type QueuedReplay, type ReplayPlan, type Unfinished, ApiError, postAction } from "./api";
 import { called, capitalize, counted, number } from "./format";
 import { CodeVersion, Message, Messages, Table, Times } from "./components";
+import { ReplayImpact } from "./impact";
 import { trackReplay } from "./tracked-replays";
 
 /** An operator action. A `destructive` one discards records or finished work. */
@@ -113,7 +114,8 @@ function ActionForm({ pipeline, action, close }: { pipeline: string; action: Act
         <div role="status"><h3>{["replay", "release"].includes(action.name) ? "Queued" : "Done"}</h3><Summary of={result} /></div>
       ) : preview ? (
         <>
-          <h3>Preview</h3>
+          {action.name === "replay" && <ReplayImpact key={preview.confirm} pipeline={pipeline} body={action.body} confirm={preview.confirm} />}
+          <h3>{action.name === "replay" ? "Transactions" : "Preview"}</h3>
           <Summary of={preview} />
           <p className="quiet">Nothing changes until you confirm.</p>
           <label>Reason (saved in the audit log)

@@ -117,6 +117,13 @@ export interface ReplayPlan extends ActionResult {
   timezone: string; txids: number[];
   transactions: { txid: number; time_range: TimeRange | null; code: string; stale: boolean; records: number }[];
 }
+export interface RowCounts { added: number; removed: number; changed: number }
+export interface SinkImpact extends RowCounts {
+  sink: string; date_column: string | null; dates: (RowCounts & { date: string | null; is_outside: boolean })[];
+  totals: { change: "added" | "removed" | "changed"; key: Record<string, string | null>; values: Record<string, { before: string | null; after: string | null; difference: string | null }> }[];
+}
+export interface Impact { timezone: string; not_compared: number[]; sinks: SinkImpact[]; direct_sinks: string[] }
+export interface Comparison { impact: Impact | null; warnings: string[] }
 export interface QueuedReplay extends ActionResult { txids: number[]; before: number[]; left_out: [number, string][]; since: string | null }
 export interface ReplayProgress {
   total: number; committed: number; pending: number; undelivered: string[]; problems: string[]; is_blocked: boolean; warning: string | null;
@@ -153,7 +160,7 @@ export async function get<T>(path: string, params: Record<string, string | numbe
   return parse(await fetch(url(path, params), { signal, headers: { Accept: "application/json" } }));
 }
 
-export async function postAction(pipeline: string, name: string, body: Record<string, unknown>): Promise<ActionResult> {
+export async function postAction<T = ActionResult>(pipeline: string, name: string, body: Record<string, unknown>): Promise<T> {
   return parse(
     await fetch(url(`pipelines/${encodeURIComponent(pipeline)}/moves/${name}`), {
       method: "POST",

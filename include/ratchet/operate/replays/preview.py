@@ -1,0 +1,142 @@
+"""Previews the replay of several transactions, for the command, a DAG run, the page and an erasure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from math import inf
+from tempfile import TemporaryFile
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from sqlalchemy.exc import DataError
+
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.period import Period
+from ratchet.ledger.transactions import read_line
+from ratchet.ledger.work import SliceWork
+from ratchet.operate.replays.candidates import Candidates
+from ratchet.operate.replays.diff import DISTURBED, Difference, Reprocessor, RowConsumer, differences, lines_of
+from ratchet.operate.replays.impact import Impact
+from ratchet.protocol.failures import first_line
+from ratchet.sinks.dates import DateColumn
+from ratchet.sinks.impact import SinkImpact
+from ratchet.spec.pipeline import Pipeline
+
+if TYPE_CHECKING:
+    from ratchet.spark.servers import Servers
+
+Omitted = Mapping[int, Collection[tuple[int, int]]]
+"""The partition and offset of the kept records to leave out, by txid."""
+
+
+@dataclass(frozen=True)
+class Preview:
+    """The combined effect, each transaction's own changes, and the reasons for skipping others."""
+
+    impact: Impact
+    differences: tuple[Difference, ...]
+    skipped: tuple[tuple[int, str], ...]
+
+    def describe_transactions(self) -> list[str]:
+        lines = [line for each in self.differences if not each.fails for line in lines_of(each)]
+        heading = ["each transaction's own rows, before they are merged with the others:"] if lines else []
+        return [*heading, *lines, *(f"skipping transaction {txid}: {reason}" for txid, reason in self.skipped)]
+
+
+@contextmanager
+def spark_reprocessor(spec: Pipeline, url: str, servers: Servers, *, deployed: bool = False) -> Generator[Reprocessor]:
+    """Open a Spark Connect session. Code that may not be `deployed` is kept apart from live runs."""
+    from ratchet.spark.engine import session_for
+    from ratchet.spark.slice import encode
+
+    with session_for(spec, url, servers.kafka, preview=not deployed) as session:
+        yield lambda works, take: encode(session, spec, works, servers, take)
+
+
+def preview(
+    ledger: Ledger,
+    spec: Pipeline,
+    reprocess: Reprocessor,
+    txids: Sequence[int],
+    *,
+    period: Period | None = None,
+    timezone: str | None = None,
+    voided: bool = False,
+    accept_loss: bool = False,
+    omit: Omitted | None = None,
+    seconds: float = inf,
+    step: Callable[[], None] = lambda: None,
+) -> Preview:
+    """Compare the sinks with what replaying all of `txids` would make of them. Nothing is changed.
+
+    Dates outside `period` are marked. No further transaction is started after `seconds`, which leaves the preview
+    partial. `step` is called after each transaction.
+    """
+    timezone, deadline = timezone or spec.timezone, monotonic() + seconds
+    results, skipped, reprocess = list[Difference](), dict[int, str](), _omitting(reprocess, omit or {})
+    with TemporaryFile() as spool:
+        with ledger.snapshot() as conn:
+            candidates = Candidates(conn, spec, timezone, spool)
+        for txid in sorted(txids):
+            for result in differences(
+                ledger, spec, reprocess, txid, txid, voided=voided, accept_loss=accept_loss, candidates=candidates
+            ):
+                if isinstance(result, Difference):
+                    results.append(result)
+                else:
+                    skipped[txid] = result[1]
+            step()
+            if monotonic() >= deadline:
+                break
+        # The replay skips the same transactions, unless another revision only disturbed the comparison.
+        expected = {txid for txid in txids if txid not in skipped or skipped[txid].endswith(DISTURBED)}
+        impact = _combine(ledger, spec, candidates, results, expected, timezone)
+    sinks = tuple(_marked(each, candidates.date_columns.get(each.sink), period) for each in impact.sinks)
+    return Preview(replace(impact, sinks=sinks), tuple(results), tuple(skipped.items()))
+
+
+def _combine(
+    ledger: Ledger,
+    spec: Pipeline,
+    candidates: Candidates,
+    results: Sequence[Difference],
+    expected: set[int],
+    timezone: str,
+) -> Impact:
+    failures = [line for each in results if each.fails for line in lines_of(each)]
+    try:
+        with ledger.snapshot(temporary_tables=True) as conn:
+            line = read_line(conn, spec.name)
+            head, compacted = (line.head, line.compacted) if line else (0, 0)
+            # Deltas can be compacted during a long preview.
+            compared = [
+                each.txid
+                for each in results
+                if not each.fails and (each.txid > compacted or all(sink.counts == "rows" for sink in each.sinks))
+            ]
+            sinks = candidates.measure(conn, compared, head, is_partial=expected != {*compared}) if compared else []
+    except DataError as error:
+        compared, sinks = list[int](), list[SinkImpact]()
+        failures.append(f"a replay would fail when its rows are merged: {first_line(error, spec)}")
+    direct = tuple(dict.fromkeys(name for each in results for name in each.not_compared))
+    missing = tuple(sorted(expected - {*compared}))
+    return Impact(timezone, tuple(compared), missing, tuple(sinks), direct, tuple(failures))
+
+
+def _marked(sink: SinkImpact, column: DateColumn | None, period: Period | None) -> SinkImpact:
+    if column is None:
+        return sink
+    dates = (replace(each, is_outside=bool(each.date and column.is_outside(each.date, period))) for each in sink.dates)
+    return replace(sink, dates=tuple(dates))
+
+
+def _omitting(reprocess: Reprocessor, omit: Omitted) -> Reprocessor:
+    def without_records(work: SliceWork) -> SliceWork:
+        return replace(work, kept=work.kept and replace(work.kept, omitted=tuple(omit.get(work.token.txid, ()))))
+
+    def reprocess_rest(works: Sequence[SliceWork], take: RowConsumer) -> None:
+        reprocess([without_records(work) for work in works], take)
+
+    return reprocess_rest
