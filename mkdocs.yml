@@ -83,6 +83,7 @@ nav:
       - operations/ui.md
       - operations/runbook.md
       - operations/replay.md
+      - operations/preview.md
       - operations/changes.md
       - operations/kept-records.md
       - operations/gaps.md

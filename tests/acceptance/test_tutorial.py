@@ -49,7 +49,7 @@ def test_the_tutorial_works_as_it_is_written(place):
         ["bob", "32.60", "2", "2"],
         ["eve", "9.36", "1", "2"],
     ]
-    assert "spent: 0 added, 0 removed, 1 changed" in said["10"] and "32.90" in said["10"]
+    assert "customer bob: euros_sum 32.60 → 32.90" in said["10"] and "32.90" in said["10"].splitlines()
     assert "Rows before and after: payments" in said["10"]
     assert "FAULT" not in said["11"] and "ok    recomputed transactions: 2 checked" in said["11"]
 
@@ -68,8 +68,8 @@ def test_readme_backfill_on_embedded_servers(place):
     file = place.home / "include/pipelines/fees.py"
     file.write_text(spec)
     shell(script(CHECKOUT / "docs/demo.md"))
-    assert totals() == {"north": 60, "south": 100}
+    assert totals() == {"north": 40, "south": 100}
 
-    file.write_text(spec.replace("cents * 2", "cents * 3"))
+    file.write_text(spec.replace("cents * 2", "greatest(cents, 0) * 2"))
     shell(backfill)
-    until("the fees are corrected", lambda: totals() == {"north": 80, "south": 150})
+    until("the fees are corrected", lambda: totals() == {"north": 60, "south": 100})

@@ -1,7 +1,6 @@
 """Every kind of correction through Airflow and the CLI, while the broker does not answer."""
 
 import json
-import re
 from contextlib import contextmanager
 
 import psutil
@@ -37,7 +36,7 @@ def test_corrections_during_an_outage(deployed, servers):
         assert "v_sum 5 → 10" in preview and "whether Kafka" not in preview
         run = pipeline.trigger(replay_from="2025-03", preview=True)
         assert pipeline.ended(run, 400) == "success"
-        assert re.search(r"Transaction 1: offline_rows: [^;]* changed", pipeline.run(run)["note"])
+        assert "offline_rows: 6 rows would change" in pipeline.run(run)["note"]
         assert "v_sum 5" in pipeline.last_log(run, "begin") and not pipeline.replay_counts()
 
         pipeline.start_backfill(pipeline.midnight(DAYS[0]), pipeline.midnight(DAYS[0]), reprocess="completed")

@@ -20,14 +20,14 @@ MAINTENANCE = "ratchet_maintenance"
 
 
 class Project(Runs):
-    def __init__(self, name, home, stack, registry_url):
+    def __init__(self, name, home, stack, registry_url=None):
         super().__init__(name, stack.airflow_url)
         self.home, self.stack, self._brokers = home, stack, stack.kafka["bootstrap.servers"]
         self._env = {key: value for key, value in os.environ.items() if not key.startswith("RATCHET_")} | {
             "RATCHET_LEDGER_URL": stack.ledger_url,
             "RATCHET_KAFKA": json.dumps(stack.kafka),
             "RATCHET_SPARK": stack.spark,
-            "RATCHET_CONNECTIONS": json.dumps({"schemas": {"url": registry_url}}),
+            "RATCHET_CONNECTIONS": json.dumps({"schemas": {"url": registry_url}} if registry_url else {}),
         }
 
     def ratchet(self, arguments, status=0):

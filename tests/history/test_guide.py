@@ -21,7 +21,8 @@ def blocks(language):
 def test_guide(project):
     fees = project("fees")
     (spec,), (records,) = blocks("python"), blocks("json")
-    loaded, corrected, reverted = (Block("text", "", text).table()[1:] for text in blocks("text"))
+    loaded, previewed, *later = blocks("text")
+    loaded, corrected, dated, reverted = (Block("text", "", text).table()[1:] for text in (loaded, *later))
     preview, backfill, replay, status = blocks("sh")
     dates = [datetime.fromisoformat(each) for each in re.findall(r"-date (\S+)", backfill)]
 
@@ -34,11 +35,15 @@ def test_guide(project):
     assert totals() == loaded
     fees.delete_records()
 
-    fees.deploy(fees=spec.replace("cents * 2", "cents * 3"))
-    assert "100 → 150" in fees.ratchet(preview)
+    fees.deploy(fees=spec.replace("cents * 2", "greatest(cents, 0) * 2"))
+    assert fees.ratchet(preview).startswith(previewed)
     assert totals() == loaded
-    assert "paid_at" in fees.correct(*dates)
+    assert "by paid_at: 2026-03-02" in fees.correct(*dates)
     assert totals() == corrected
+
+    fees.deploy(fees=spec.replace("cents * 2 div 100", blocks("sql")[-1].strip()))
+    fees.ratchet(replay)
+    assert totals() == dated
 
     fees.deploy(fees=spec)
     fees.ratchet(replay)

@@ -45,6 +45,7 @@ MOVES = {
     "void": {"txid": 1},
     "accept-loss": {},
     "replay": {"first": 1, "last": 1},
+    "compare-replay": {"first": 1, "last": 1},
     "cancel-replay": {"first": 1, "last": 1},
     "release": {"first": 1, "last": 1},
     "pause-at": {},

@@ -134,7 +134,7 @@ def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None
     if is_preview(context, spec):
         from ratchet.airflow.preview import describe_changes
 
-        lines[:0] = describe_changes(runner.ledger, spec, request.txids)
+        lines[:0] = describe_changes(runner.ledger, spec, request.txids, period)
         summarize(context, runner.ledger, spec, ["Preview only; nothing was replayed.", *lines])
         raise AirflowSkipException("this run is a preview")
     for line in lines:

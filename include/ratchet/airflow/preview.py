@@ -19,7 +19,7 @@ SECONDS = 300
 """No further transaction is compared after this long, because the run takes the place of one that loads records."""
 
 
-def describe_changes(ledger: Ledger, spec: Pipeline, txids: Sequence[int], period: Period | None = None) -> list[str]:
+def describe_changes(ledger: Ledger, spec: Pipeline, txids: Sequence[int], period: Period) -> list[str]:
     """Return lines for the run note, which has no values. Totals and examples of changed rows go to the task log."""
     if not txids:
         return []

@@ -15,8 +15,8 @@ from ratchet.commands.retained_offsets import retained_offsets
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.replays import impact
 from ratchet.operate.replays import preview as previews
-from ratchet.operate.replays.advice import UNDECLARED_LOOKUPS, lookup_warning
-from ratchet.operate.replays.plan import Selection, describe, plan
+from ratchet.operate.replays.advice import UNDECLARED_LOOKUPS
+from ratchet.operate.replays.plan import KAFKA_UNCHECKED, LEFT_OUT, Selection, describe, plan
 from ratchet.spec.pipeline import Pipeline
 
 _WITHOUT_SPARK = (
@@ -34,9 +34,10 @@ def preview(ledger: Ledger, spec: Pipeline, selection: Selection, *, as_json: bo
     if planned.txids and not spark:
         planned = replace(planned, notes=(*planned.notes, _WITHOUT_SPARK))
     if spark and (compared := txids or planned.txids):
-        # The comparison shows the effect of lookups, and reports the transactions that a txid range leaves out.
-        notes = tuple(note for note in (lookup_warning(spec) if txids else planned.notes) if note != UNDECLARED_LOOKUPS)
-        lines = describe(replace(planned, notes=notes))
+        # The comparison shows the effect of lookups, and whether Kafka has the records.
+        notes = (note for note in planned.notes if note not in (UNDECLARED_LOOKUPS, KAFKA_UNCHECKED))
+        # It also names the transactions that a txid range leaves out.
+        lines = describe(replace(planned, notes=tuple(note for note in notes if LEFT_OUT not in note)))
         try:
             result = compare(ledger, spec, spark, compared, selection)
             lines = [*impact.describe(result.impact), "", *lines, *result.describe_transactions()]
@@ -80,6 +81,7 @@ def compare(
             timezone=selection.timezone,
             voided=selection.voided,
             accept_loss=selection.accept_loss,
+            stale=selection.stale,
             omit=omit,
             step=reporter.step,
         )

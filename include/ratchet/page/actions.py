@@ -177,7 +177,7 @@ def ask_for_replay(request: Request, dag_id: str, user: User, body: OfReplay) ->
 
     def details(ledger: Ledger, spec: Pipeline, preview: ActionResult) -> tuple[list[str], list[str]]:
         assert isinstance(preview, replay.Asked), "it is what `act` returns"
-        current = replaced.replaced(ledger, spec.name, (*preview.txids, *preview.before))
+        current = replaced.replaced(ledger, spec.name, (*preview.txids, *preview.before), spec)
         arguments = current, spec, first, last
         return replaced.lines_of(*arguments, voided=body.voided), summarize_replaced(*arguments, voided=body.voided)
 

@@ -62,9 +62,18 @@ def compare(job: Job) -> Impact | str:
 
 def _run(job: Job) -> Impact | str:
     try:
-        spec, period, voided = load_pipeline(job.pipeline), job.selection.period, job.selection.voided
+        spec, selection = load_pipeline(job.pipeline), job.selection
         with Ledger(job.ledger_url) as ledger, spark_reprocessor(spec, job.spark_url, job.servers) as reprocess:
-            return preview(ledger, spec, reprocess, job.txids, period=period, voided=voided, seconds=SECONDS).impact
+            return preview(
+                ledger,
+                spec,
+                reprocess,
+                job.txids,
+                period=selection.period,
+                voided=selection.voided,
+                stale=selection.stale,
+                seconds=SECONDS,
+            ).impact
     except (RatchetError, ImportError) as error:
         return str(error)
 

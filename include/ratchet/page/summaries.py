@@ -36,10 +36,11 @@ def summarize(result: ActionResult) -> list[str]:
 def summarize_replaced(current: Replaced, spec: Pipeline, first: int, last: int, *, voided: bool) -> list[str]:
     """Describe the results that a replay would replace."""
     options = f"--from {first} --to {last}{' --voided' if voided else ''} --dry-run"
+    remark = " (imported modules have changed)" if current.imports_changed else " (unchanged)"
     return [
         f"Replaces: {_rows(current.rows)}, from {counted(current.records, 'record')}",
         *(
-            f"Previous code version of {spans(txids)}: {code}{' (unchanged)' if code == spec.code_hash else ''}"
+            f"Previous code version of {spans(txids)}: {code}{remark if code == spec.code_hash else ''}"
             for code, txids in current.codes.items()
         ),
         f"To compare the rows in a terminal: `ratchet replay {spec.name} {options}`",

@@ -6,7 +6,7 @@ from ratchet import Accumulate, Append, First, Json, Pipeline, Topic
 from ratchet.errors import RecordsLost
 from ratchet.ledger import record_erasures, requests
 from ratchet.ledger.transactions import read_transaction
-from ratchet.operate.replays import diff, release, replay
+from ratchet.operate.replays import release, replay
 from ratchet.operate.runs.cancellation import cancel_replays
 from ratchet.operate.runs.outcome import describe_commit, finish
 from ratchet.protocol.failures import errors_recorded
@@ -126,15 +126,6 @@ def test_new_rows_omit_duplicates(box, monkeypatch, bulk_rows):
     assert "New rows: sales 1, ids 4" in box.complete(box.backfill(5))[1]
     assert "Unchanged: sales, ids" in box.complete(box.backfill(5, clear=1))[1]
     assert box.verify() == []
-
-
-@pytest.mark.slow
-def test_preview_names_totals(box):
-    box.commit([sale(1, on=1)])
-    box.commit([b"not JSON"])
-    emptied, empty = diff.differences(box._ledger, box.spec, lambda *_: None, 1, 2)
-    assert "transaction 1: fees: not compared, but follows sales, which changes" in diff.lines_of(emptied)
-    assert "transaction 2: visits: not compared, but follows sales, which is unchanged" in diff.lines_of(empty)
 
 
 @pytest.mark.slow

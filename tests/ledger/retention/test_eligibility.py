@@ -122,7 +122,9 @@ def test_a_period_names_its_prepared_transactions(open_shop, start):
         shop.load(4)
     assert "not yet committed" not in shop.run(f"{MARCH} --to-time 2024-03-03 --dry-run")
     command = f"replay shop --from-time {start} --reason lookup"
-    assert "not yet committed in transaction 4" in shop.run(f"{command} --dry-run", 1)
+    # The dry run fails only if the period has nothing else.
+    output = shop.run(f"{command} --dry-run", int(start == "2024-03-04"))
+    assert "WARNING: records from this period are processed but not yet committed in transaction 4" in output
     advice = commands(shop.run(command, 1))[0]
     shop.box.commit()
     shop.run(advice)

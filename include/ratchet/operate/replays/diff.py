@@ -24,7 +24,7 @@ from ratchet.ledger.transactions import newest_revision, read_line
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.operate.replays import replay
 from ratchet.operate.replays.candidates import Candidates
-from ratchet.protocol import code_versions, row_limits
+from ratchet.protocol import code_versions, row_limits, sink_gaps
 from ratchet.protocol.applied import newest_applied, newest_whole, voted_of
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import first_line
@@ -86,13 +86,14 @@ def differences(
     *,
     voided: bool = False,
     accept_loss: bool = False,
+    stale: bool = False,
     candidates: Candidates | None = None,
 ) -> Iterator[Difference | tuple[int, str]]:
     """Yield the changes that replaying each transaction from `first` to `last` would make, without applying them.
 
     Yields (txid, reason) for a transaction that would be skipped. New rows go into temporary tables, so memory is
     bounded by one Spark task's output. Gates and rules that span transactions are not evaluated. Raises NotRevisable or
-    IllegalMove as a replay would. `candidates` also receives the new rows.
+    IllegalMove as a replay would. A `stale` replay fills accepted gaps. `candidates` also receives the new rows.
     """
     with ledger.begin() as conn:
         validation.probe(conn, spec)
@@ -103,7 +104,7 @@ def differences(
     yield from left_out
     for txid in wanted:
         try:
-            yield _compare_transaction(ledger, spec, reprocess, txid, accept_loss, candidates)
+            yield _compare_transaction(ledger, spec, reprocess, txid, accept_loss, stale, candidates)
         except NotRevisable as error:
             yield txid, str(error)
         except (*GONE, BadRow, KeptRecordsDamaged, Refused, ReplayLoss, TransformError) as error:
@@ -113,7 +114,13 @@ def differences(
 
 
 def _compare_transaction(
-    ledger: Ledger, spec: Pipeline, reprocess: Reprocessor, txid: int, accept_loss: bool, candidates: Candidates | None
+    ledger: Ledger,
+    spec: Pipeline,
+    reprocess: Reprocessor,
+    txid: int,
+    accept_loss: bool,
+    stale: bool,
+    candidates: Candidates | None,
 ) -> Difference:
     with ledger.begin(dry_run=True) as conn:
         be_patient(conn)
@@ -123,8 +130,12 @@ def _compare_transaction(
         work = [replace(part, limits=limits) for part in work_of(conn, spec, row)]
         if not accept_loss:
             work = [replace(part, baseline=code_versions.baseline(conn, spec, txid, part.token.slice)) for part in work]
-        repairs = _eligibility(conn, spec).repairs(txid)
-        affected = [sink for sink in sinks_of(spec) if not repairs or sink.name in repairs]
+        eligibility = _eligibility(conn, spec)
+        repairs = eligibility.repairs(txid)
+        skipped = () if stale else sink_gaps.skipped_sinks(conn, spec, eligibility.line, txid)
+        affected = [
+            sink for sink in sinks_of(spec) if (not repairs or sink.name in repairs) and sink.name not in skipped
+        ]
         sinks = [sink for sink in affected if not sink.is_direct]
         temporary = {sink.name: comparison.create_candidate_table(conn, sink) for sink in sinks}
 

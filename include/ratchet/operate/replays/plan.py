@@ -9,6 +9,7 @@ from datetime import datetime
 from sqlalchemy import Connection, func, select
 
 from ratchet.errors import IllegalMove, NotRevisable
+from ratchet.ledger import gaps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.rows import Line
@@ -23,7 +24,7 @@ from ratchet.operate.replays.impact import Impact
 from ratchet.operate.replays.replay import Asked
 from ratchet.operate.snapshot.staleness import stale_transactions
 from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries
-from ratchet.protocol import offline, replays
+from ratchet.protocol import offline, replays, sink_gaps
 from ratchet.protocol.applied import voted
 from ratchet.protocol.eligibility import Eligibility, Offsets, Reason, retention_advice
 from ratchet.protocol.time_ranges import Overlap, has_range, in_flight, overlapping
@@ -33,6 +34,7 @@ from ratchet.values.spans import spans
 
 LISTED = 100
 UNCOMMITTED = "records from this period are processed but not yet committed"
+LEFT_OUT = "is left out:"
 KAFKA_UNCHECKED = "not checked: whether Kafka still has the records"
 
 
@@ -98,6 +100,7 @@ def plan(conn: Connection, spec: Pipeline, selection: Selection, offsets: Offset
     if not eligibility.kafka_checked and offline.needs_kafka(conn, spec.name, txids):
         notes.append(KAFKA_UNCHECKED)
     notes += lookup_warning(spec) if txids else []
+    notes += _accepted_gaps(eligibility, txids, stale=selection.stale)
     return ReplayPlan(
         spec.name,
         timezone,
@@ -200,7 +203,7 @@ def _candidates(eligibility: Eligibility, selection: Selection) -> tuple[Sequenc
         wanted, left_out = replay.revisable(eligibility, txids[0], txids[-1], voided=selection.voided)
         if selection.stale:
             return txids, [], []
-        return wanted, [f"transaction {txid} is left out: {why}" for txid, why in left_out], []
+        return wanted, [f"transaction {txid} {LEFT_OUT} {why}" for txid, why in left_out], []
     notes = [f"not examined: transactions up to {line.pruned}, which are pruned"] if line.pruned else []
     return range(line.pruned + 1, line.head + 1), notes, list(pruned_gaps(eligibility.conn, eligibility.spec, line))
 
@@ -276,6 +279,18 @@ def _examine(eligibility: Eligibility, txids: Sequence[int], selection: Selectio
     for batch in batches(txids):
         refusals = eligibility.refusals(batch)
         yield from ((txid, refusals[txid].reason.value if txid in refusals else None) for txid in batch)
+
+
+def _accepted_gaps(eligibility: Eligibility, txids: Sequence[int], *, stale: bool) -> list[str]:
+    """Say whether the replay fills the accepted gaps of keyed sinks."""
+    conn, spec, line = eligibility.conn, eligibility.spec, eligibility.line
+    accepted = [gap.txids for gap in gaps.of_sinks(conn, spec.name) if gap.accepted]
+    in_gaps = [txid for txid in txids if any(txid in each for each in accepted)][:LISTED]
+    if not (names := sorted({name for txid in in_gaps for name in sink_gaps.skipped_sinks(conn, spec, line, txid)})):
+        return []
+    if stale:
+        return [f"this also fills the accepted gap of {', '.join(names)}"]
+    return [sink_gaps.describe_skipped(spec, names)]
 
 
 def _rows(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> dict[str, int]:

@@ -20,6 +20,7 @@ from ratchet.operate.replays.candidates import Candidates
 from ratchet.operate.replays.diff import DISTURBED, Difference, Reprocessor, RowConsumer, differences, lines_of
 from ratchet.operate.replays.impact import Impact
 from ratchet.protocol.failures import first_line
+from ratchet.protocol.kept_horizon import merged_until
 from ratchet.sinks.dates import DateColumn
 from ratchet.sinks.impact import SinkImpact
 from ratchet.spec.pipeline import Pipeline
@@ -65,6 +66,7 @@ def preview(
     timezone: str | None = None,
     voided: bool = False,
     accept_loss: bool = False,
+    stale: bool = False,
     omit: Omitted | None = None,
     seconds: float = inf,
     step: Callable[[], None] = lambda: None,
@@ -81,7 +83,15 @@ def preview(
             candidates = Candidates(conn, spec, timezone, spool)
         for txid in sorted(txids):
             for result in differences(
-                ledger, spec, reprocess, txid, txid, voided=voided, accept_loss=accept_loss, candidates=candidates
+                ledger,
+                spec,
+                reprocess,
+                txid,
+                txid,
+                voided=voided,
+                accept_loss=accept_loss,
+                stale=stale,
+                candidates=candidates,
             ):
                 if isinstance(result, Difference):
                     results.append(result)
@@ -109,20 +119,17 @@ def _combine(
     try:
         with ledger.snapshot(temporary_tables=True) as conn:
             line = read_line(conn, spec.name)
-            head, compacted = (line.head, line.compacted) if line else (0, 0)
+            assert line is not None, "the pipeline has transactions"
             # Deltas can be compacted during a long preview.
-            compared = [
-                each.txid
-                for each in results
-                if not each.fails and (each.txid > compacted or all(sink.counts == "rows" for sink in each.sinks))
-            ]
-            sinks = candidates.measure(conn, compared, head, is_partial=expected != {*compared}) if compared else []
+            compacted = merged_until(spec, line)
+            compared = [each.txid for each in results if not each.fails and (each.repairs or each.txid > compacted)]
+            sinks = candidates.measure(conn, compared, line.head, is_partial=expected != {*compared})
     except DataError as error:
         compared, sinks = list[int](), list[SinkImpact]()
         failures.append(f"a replay would fail when its rows are merged: {first_line(error, spec)}")
     direct = tuple(dict.fromkeys(name for each in results for name in each.not_compared))
     missing = tuple(sorted(expected - {*compared}))
-    return Impact(timezone, tuple(compared), missing, tuple(sinks), direct, tuple(failures))
+    return Impact(timezone, tuple(compared), missing, tuple(sinks if compared else ()), direct, tuple(failures))
 
 
 def _marked(sink: SinkImpact, column: DateColumn | None, period: Period | None) -> SinkImpact:

@@ -42,7 +42,7 @@ class ReplayProgress:
 
 def progress(conn: Connection, spec: Pipeline, txids: Sequence[int], since: datetime | None) -> ReplayProgress:
     """Report on the replays that were requested at `since`. Without it, any result of the current code counts."""
-    done = up_to_date(conn, spec, txids, since)
+    done = up_to_date(conn, spec, txids, since, with_accepted=True)
     remaining = sorted(set(txids) - done)
     pending = set(replays.queued(conn, spec.name, remaining))
     pending |= {row.txid for row in replays.running(conn, spec.name, remaining) if row.releases is None}

@@ -13,6 +13,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
+from ratchet.operate.snapshot.versions import summaries
 from ratchet.protocol.repair import is_repair
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
@@ -28,10 +29,12 @@ class Replaced:
     records: int
     rows: Mapping[str, int]
     codes: Mapping[str, tuple[int, ...]]
+    imports_changed: frozenset[int] = frozenset()
+    """The txids whose imported modules were edited since, which the code version does not show."""
 
 
-def replaced(ledger: Ledger, pipeline: str, txids: Collection[int]) -> Replaced:
-    """Summarize the current results of these transactions, omitting voided ones."""
+def replaced(ledger: Ledger, pipeline: str, txids: Collection[int], spec: Pipeline | None = None) -> Replaced:
+    """Summarize the current results of these transactions, omitting voided ones. `spec` has the current code."""
     c = transactions.c
     records, rows, codes = 0, dict[str, int](), dict[str, tuple[int, ...]]()
     wanted = set(txids)
@@ -53,7 +56,8 @@ def replaced(ledger: Ledger, pipeline: str, txids: Collection[int]) -> Replaced:
                     # This count includes the records of later releases.
                     records += row.records or 0
                     break
-    return Replaced(records, rows, codes)
+        versions = summaries(conn, spec, sorted(wanted)).values() if spec else ()
+    return Replaced(records, rows, codes, frozenset(each.txid for each in versions if each.imports_changed))
 
 
 def lines_of(result: Replaced, spec: Pipeline, first: int, last: int, *, voided: bool) -> list[str]:
@@ -63,6 +67,8 @@ def lines_of(result: Replaced, spec: Pipeline, first: int, last: int, *, voided:
     for code, txids in result.codes.items():
         comparison = "the current version" if code == spec.code_hash else f"but the current version is {spec.code_hash}"
         lines.append(f"{spec.name}: {spans(txids)}: processed with code version {code}, {comparison}")
+    if result.imports_changed:
+        lines.append(f"{spec.name}: {spans(result.imports_changed)}: imported modules have changed since")
     options = f"--from {first} --to {last}{' --voided' if voided else ''} --dry-run"
     return [
         *lines,

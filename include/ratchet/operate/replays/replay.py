@@ -179,6 +179,8 @@ def queue_each(
             needed = _still_stale(conn, spec, wanted) if stale else wanted
             repairs.update(sink for txid in wanted for sink in eligibility.repairs(txid))
             queued = replays.enqueue(conn, spec, needed, who, reason, accept_loss=accept_loss)
+            if stale:
+                replays.fill_accepted_gaps(conn, spec.name, wanted)
             waiting = replays.waiting(conn, spec.name)
         txids += queued
         before += sorted(set(wanted) - set(queued))
