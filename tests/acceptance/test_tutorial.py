@@ -50,7 +50,7 @@ def test_the_tutorial_works_as_it_is_written(place):
         ["eve", "9.36", "1", "2"],
     ]
     assert "customer bob: euros_sum 32.60 → 32.90" in said["10"] and "32.90" in said["10"].splitlines()
-    assert "Rows before and after: payments" in said["10"]
+    assert re.search(r"- spent: [^.]* changed", said["10"])
     assert "FAULT" not in said["11"] and "ok    recomputed transactions: 2 checked" in said["11"]
 
 
