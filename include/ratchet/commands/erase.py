@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -14,23 +16,26 @@ from ratchet.commands.context import (
     format_endpoints,
     ledger_of_environment,
     opener,
+    optional_spark_url,
     print_done,
     who,
 )
 from ratchet.commands.options import YES
 from ratchet.commands.output import print_lines
 from ratchet.commands.progress import progress
-from ratchet.errors import NotRevisable
+from ratchet.errors import NotRevisable, RatchetError
 from ratchet.operate.reason import parse_reason
 
 if TYPE_CHECKING:
+    from ratchet.ledger.connection import Ledger
+    from ratchet.ledger.record_erasures import Position
     from ratchet.operate.deletion.erase import Erased
     from ratchet.spec.pipeline import Pipeline
 
 
 def erase(
     name: Annotated[str, NAME],
-    sink: Annotated[str, typer.Argument(help="kept_records, an Append sink, or dead_letters.", show_default=False)],
+    sink: Annotated[str, typer.Argument(help="kept_records, a sink, or dead_letters.", show_default=False)],
     key: Annotated[list[str], typer.Argument(metavar="COLUMN=VALUE…", help="The values to match.", show_default=False)],
     reason: Annotated[str, REASON],
     yes: Annotated[bool, YES] = False,
@@ -40,11 +45,12 @@ def erase(
         bool, typer.Option("--deleted", help="Record your own deletion from a direct sink, given as _txid=N,N.")
     ] = False,
 ) -> None:
-    """Permanently delete a customer from the kept records and all sinks, or matching rows from one Append sink."""
+    """Permanently delete a customer from the kept records and all sinks, or matching rows or a key from one sink."""
+    from ratchet.operate.deletion.erase import describe_key, lines_of, parse_conditions
     from ratchet.operate.deletion.erase import erase as run
-    from ratchet.operate.deletion.erase import lines_of, parse_conditions
     from ratchet.operate.deletion.erase_direct import record_deletion
     from ratchet.operate.deletion.remaining_copies import kept_records_name
+    from ratchet.sinks.lookup import all_sinks_of
     from ratchet.spec.loading import load_pipeline
 
     spec, why, values = load_pipeline(name), parse_reason(reason), parse_conditions(key)
@@ -52,6 +58,10 @@ def erase(
         _erase_records(spec, values, why, ask=not yes, dry_run=dry_run, as_json=as_json)
         return
     if not (yes or dry_run):
+        if not deleted and any(each.name == sink and each.key_columns for each in all_sinks_of(spec)):
+            with ledger_of_environment() as ledger:
+                plan = run(ledger, spec, sink, values, why, who(), dry_run=True)
+            print_lines(describe_key(plan), err=True)
         question = f"Delete the rows of {sink} with these values in {', '.join(values)}?"
         typer.confirm(
             "Permanently rule out replays of these transactions?" if deleted else question, abort=True, err=True
@@ -67,9 +77,16 @@ def erase(
 def _erase_records(spec: Pipeline, key: dict[str, str], why: str, *, ask: bool, dry_run: bool, as_json: bool) -> None:
     from ratchet.operate.deletion.erase_records import erase_records, lines_of, summarize
 
-    def confirm(plan: Erased) -> None:
+    def stop_progress() -> None:
         if not reporter.bar.disable:
             reporter.bar.stop()
+
+    def preview(plan: Erased, erased: Mapping[int, Sequence[Position]]) -> Erased:
+        stop_progress()
+        return _with_effects(ledger, spec, plan, erased)
+
+    def confirm(plan: Erased) -> None:
+        stop_progress()
         print_lines(summarize(plan), err=True)
         typer.confirm("This cannot be undone. Continue?", abort=True, err=True)
 
@@ -85,7 +102,26 @@ def _erase_records(spec: Pipeline, key: dict[str, str], why: str, *, ask: bool, 
             endpoints=endpoints,
             dry_run=dry_run,
             confirm=confirm if ask else None,
+            preview=preview,
         )
     print_done(result, lines_of(result), as_json)
     if result.problems:
-        raise NotRevisable(f"{spec.name}: the erasure cannot reach every sink. Remove the remaining copies as listed.")
+        raise NotRevisable(f"{spec.name}: the erasure is incomplete. Follow the advice in the INCOMPLETE lines.")
+
+
+def _with_effects(ledger: Ledger, spec: Pipeline, plan: Erased, erased: Mapping[int, Sequence[Position]]) -> Erased:
+    """Add the preview of the replays to a plan, or the reason why there is none."""
+    from ratchet.commands.replay_preview import compare
+    from ratchet.operate.replays.impact import describe
+    from ratchet.operate.replays.plan import Selection
+
+    cause = "Set RATCHET_SPARK=sc://HOST:15002 to preview them"
+    try:
+        if spark := optional_spark_url():
+            impact = compare(ledger, spec, spark, plan.replays, Selection(), omit=erased).impact
+            failures = ["a replay would fail as shown above. Correct the cause first"] if impact.failures else []
+            heading = "the replays would make these changes, which include the removal of the customer's rows:"
+            return replace(plan, effects=(heading, *describe(impact)), problems=(*plan.problems, *failures))
+    except (RatchetError, ImportError) as error:
+        cause = f"The preview failed: {error}"
+    return replace(plan, warnings=(*plan.warnings, f"could not check what else the replays would change. {cause}"))

@@ -267,6 +267,8 @@ class Puts(Content):
     """The transactions of which the keys of all earlier revisions are sent too."""
     all_keys: bool = field(default=False, kw_only=True)
     """Whether every key is sent, because totals do not record the unchanged groups that a transaction has rows in."""
+    has_erasures: bool = field(default=False, kw_only=True)
+    """Whether one of the steps is an erasure by key."""
 
     @property
     def _key_names(self) -> sql.Composed:
@@ -309,6 +311,9 @@ class Puts(Content):
             )
         elif self.missed:
             touched += sql.SQL(" union {} and {}").format(self._key_log, has_txid(self.missed, "txid"))
+        if self.has_erasures:
+            erased = sql.SQL(" union {} and erased_from is not null and step > {} and step <= {}")
+            touched += erased.format(self._key_log, *self.steps)
         rows = self._with_state(touched)
         if self.since:
             rows += sql.SQL(" where _txid is null or _txid >= {}").format(self.since)

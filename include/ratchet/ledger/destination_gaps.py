@@ -10,11 +10,11 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import Any
 
-from sqlalchemy import BigInteger, ColumnElement, Connection, Select, and_, func, literal, select, update
+from sqlalchemy import BigInteger, ColumnElement, Connection, Select, and_, any_, func, literal, select, update
 
 from ratchet.ledger import gaps, schema, steps
 from ratchet.ledger.gaps import Acceptance, Gap, GapCause
-from ratchet.ledger.rows import DestinationRow, Line, Transaction
+from ratchet.ledger.rows import DestinationRow, Line, StepRow, Transaction
 from ratchet.values.txids import Txids
 
 COMMITS = "commits"
@@ -92,7 +92,7 @@ def close_backlog(
         gaps.save(conn, Gap(line.pipeline, cause, txids, *where, *span, detail, accepted, gap and gap.id))
 
 
-def extend_backlogs(conn: Connection, row: Transaction, sinks: Collection[str]) -> None:
+def extend_backlogs(conn: Connection, row: Transaction | StepRow, sinks: Collection[str]) -> None:
     """Add a commit to the open gaps of the sinks that it wrote."""
     c = schema.gaps.c
     is_open = c.pipeline == row.pipeline, c.destination.is_not(None), c.last_step.is_(None), c.sink.in_(list(sinks))
@@ -109,6 +109,7 @@ def commits(destination: DestinationRow, after: int, last: int) -> Select[int, i
         .outerjoin_from(schema.steps, schema.transactions, same)
         .where(s.pipeline == destination.pipeline, s.step > after, s.step <= last)
         .where(t.txid.is_(None) | t.applied.has_key(destination.sink))
+        .where(s.erased_from.is_(None) | (literal(destination.sink) == any_(s.erased_from)))
     )
 
 

@@ -2,14 +2,16 @@
 
 An entry is replayed once the sinks have lost its records, and complete once the destinations and key logs have too.
 A transaction with an entry is never read from Kafka again. Callers that change entries hold the pipeline's lock.
+
+An entry without a transaction tracks the delivery of an erasure by key, or the rows that an erasure could not reach.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from sqlalchemy import ColumnElement, Connection, Executable, exists, func, select
+from sqlalchemy import ColumnElement, Connection, Executable, exists, func, or_, select
 
 from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.schema import kept_manifests, pipelines
@@ -18,6 +20,9 @@ from ratchet.values.txids import Txids
 
 Position = tuple[int, int]
 """A record's pipeline-wide partition number and its offset."""
+References = Mapping[str, Sequence[Sequence[int]]]
+"""Rows by sink: the txid, partition and offset of each, or the hash of its key if the sink has no positions."""
+NO_TRANSACTION = 0
 
 _c = table.c
 _IS_PENDING = _c.completed_at.is_(None)
@@ -43,9 +48,63 @@ def record(
     conn.execute(table.insert().values(pipeline=pipeline, txid=txid, **values))
 
 
+def record_delivery(conn: Connection, pipeline: str, step: int, who: str, reason: str) -> None:
+    """Record that an erasure by key is pending until the destinations have this commit sequence number."""
+    _record_without_transaction(conn, pipeline, who=who, reason=reason, replay_step=step)
+
+
+def record_remaining(conn: Connection, pipeline: str, rows: References, who: str, reason: str) -> None:
+    """Record rows that an erasure has left. No maintenance can remove them, so the entry awaits none."""
+    finished = {"replay_step": 0, "completed_at": func.clock_timestamp()}
+    _record_without_transaction(conn, pipeline, who=who, reason=reason, remaining=rows, **finished)
+
+
+def _record_without_transaction(conn: Connection, pipeline: str, **values: object) -> None:
+    conn.execute(
+        table.insert().values(pipeline=pipeline, txid=NO_TRANSACTION, source=0, records=0, offsets={}, **values)
+    )
+
+
+def remaining(conn: Connection, pipeline: str) -> dict[int, References]:
+    """Return the rows that erasures have left, by entry id."""
+    query = select(_c.id, _c.remaining).where(_c.pipeline == pipeline, _c.txid == NO_TRANSACTION)
+    return {row.id: row.remaining for row in conn.execute(query.where(_c.remaining.is_not(None)).order_by(_c.id))}
+
+
+def set_remaining(conn: Connection, pipeline: str, entry: int, rows: References) -> None:
+    conn.execute(table.update().where(_c.pipeline == pipeline, _c.id == entry).values(remaining=rows or None))
+
+
+def record_masked(conn: Connection, pipeline: str, txid: int, sink_table: str, revision: int, difference: int) -> None:
+    """Record by how much the hiding of erased rows has lowered the fingerprint of a revision's delta."""
+    same = _c.pipeline == pipeline, _c.txid == txid
+    entry = conn.execute(select(_c.id, _c.masked).where(*same).order_by(_c.id.desc()).limit(1)).one()
+    changes = [*(entry.masked or ()), [sink_table, revision, str(difference)]]
+    conn.execute(table.update().where(*same, _c.id == entry.id).values(masked=changes))
+
+
+def masked(conn: Connection, pipeline: str, sink_table: str, first: int, last: int) -> list[tuple[int, int, int]]:
+    """Return the txid, revision and difference of each `record_masked` in a range."""
+    query = select(_c.txid, _c.masked).where(_c.pipeline == pipeline, _c.txid.between(first, last))
+    return [
+        (row.txid, revision, int(difference))
+        for row in conn.execute(query.where(_c.masked.is_not(None)))
+        for name, revision, difference in row.masked
+        if name == sink_table
+    ]
+
+
+def unreplayed_records(conn: Connection, pipeline: str) -> list[tuple[int, int, int]]:
+    """Return the txid, partition and offset of each erased record that awaits its replay."""
+    rows = conn.execute(select(_c.txid, _c.offsets).where(_c.pipeline == pipeline, _IS_PENDING, _IS_UNREPLAYED))
+    return [
+        (row.txid, int(partition), at) for row in rows for partition in row.offsets for at in row.offsets[partition]
+    ]
+
+
 def txids(conn: Connection, pipeline: str) -> Txids:
     """Return the transactions from which records were ever erased."""
-    return _txids(conn, pipeline)
+    return _txids(conn, pipeline, _c.txid != NO_TRANSACTION)
 
 
 def unreplayed(conn: Connection, pipeline: str) -> Txids:
@@ -83,7 +142,8 @@ def offsets_in(conn: Connection, pipeline: str, source: int, partition: int, wan
 
 def with_pending(conn: Connection, names: Sequence[str]) -> set[str]:
     """Select the pipelines that have an incomplete erasure."""
-    return set(conn.scalars(select(_c.pipeline).where(_c.pipeline.in_(names), _IS_PENDING).distinct()))
+    is_incomplete = or_(_IS_PENDING, _c.remaining.is_not(None))
+    return set(conn.scalars(select(_c.pipeline).where(_c.pipeline.in_(names), is_incomplete).distinct()))
 
 
 def awaits_only_delivery(conn: Connection, pipeline: str) -> bool:

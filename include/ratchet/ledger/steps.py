@@ -50,6 +50,16 @@ def record(conn: Connection, row: Transaction) -> bool:
     return step is not None
 
 
+def record_erasure(conn: Connection, pipeline: str, txid: int, sinks: Sequence[str]) -> StepRow:
+    """Number an erasure by key for delivery. The caller has the lock, and the pipeline has destinations.
+
+    `txid` is the last committed one. The negative revision identifies the step's key log, and matches no commit.
+    """
+    step = _next_step(conn, pipeline).scalar_one()
+    values = {"step": step, "token": new_token(), "txid": txid, "revision": -step, "erased_from": list(sinks)}
+    return StepRow.one(conn.execute(insert(steps).values(pipeline=pipeline, **values).returning(steps)))
+
+
 @Prebuilt
 def _next_step(pipeline: Param) -> Executable:
     # Also where all are detached: the one that is attached again has to know what it has missed.
@@ -227,6 +237,17 @@ def are_there(conn: Connection, pipeline: str, after: int, last: int) -> bool:
     """Whether the ledger has every step behind `after` up to the last."""
     mine = (steps.c.pipeline == pipeline, steps.c.step > after, steps.c.step <= last)
     return conn.execute(select(func.count()).select_from(steps).where(*mine)).scalar_one() == last - after
+
+
+def has_erasures(conn: Connection, pipeline: str, after: int, last: int) -> bool:
+    """Whether a step after `after`, up to `last`, is an erasure by key."""
+    return _has_erasures(conn, pipeline, after, last).scalar_one()
+
+
+@Prebuilt
+def _has_erasures(pipeline: Param, after: Param, last: Param) -> Executable:
+    c = steps.c
+    return select(exists().where(c.pipeline == pipeline, c.step > after, c.step <= last, c.erased_from.is_not(None)))
 
 
 def unnumbered(conn: Connection, pipeline: str) -> tuple[int, list[tuple[int, int]]]:

@@ -1,4 +1,4 @@
-"""Follows an erasure of kept records through its replays and their delivery."""
+"""Follows an erasure through its replays and their delivery."""
 
 from __future__ import annotations
 
@@ -11,11 +11,12 @@ from ratchet.destinations import row_ids
 from ratchet.ledger import destination_gaps, record_erasures, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.gaps import Gap, GapCause
-from ratchet.ledger.record_erasures import Entry
+from ratchet.ledger.record_erasures import NO_TRANSACTION, Entry
 from ratchet.ledger.rows import DestinationRow
-from ratchet.ledger.transactions import lock_pipeline, lock_rows
-from ratchet.protocol import replays
-from ratchet.sinks import exchanged
+from ratchet.ledger.transactions import lock_pipeline, lock_rows, read_line
+from ratchet.ledger.work import counted
+from ratchet.protocol import remaining_rows, replays
+from ratchet.sinks import erasures, exchanged
 from ratchet.sinks.lookup import totals_of
 from ratchet.sinks.schema import validation
 from ratchet.sinks.totals import key_log
@@ -35,10 +36,11 @@ class Pending:
 
 def pending(conn: Connection, pipeline: str, spec: Pipeline | None = None) -> list[Pending]:
     """List what a pipeline's erasures wait for. The reader role may call this."""
-    if not (entries := record_erasures.incomplete(conn, pipeline)):
-        return []
-    reasons = [*_replays(conn, pipeline, entries), *_deliveries(conn, pipeline, spec, entries)]
-    return reasons or [Pending("the maintenance DAG has yet to clear the key logs")]
+    reasons: list[Pending] = []
+    if entries := record_erasures.incomplete(conn, pipeline):
+        reasons = [*_replays(conn, pipeline, entries), *_deliveries(conn, pipeline, spec, entries)]
+        reasons = reasons or [Pending("the maintenance DAG has yet to clear the key logs")]
+    return [*reasons, *_remaining(conn, pipeline)]
 
 
 def complete(ledger: Ledger, spec: Pipeline) -> list[str]:
@@ -57,19 +59,41 @@ def complete(ledger: Ledger, spec: Pipeline) -> list[str]:
         entries = record_erasures.incomplete(conn, name)
         if steps.behind(conn, line) or any(_deliveries(conn, name, spec, entries)):
             return []
-        txids = sorted({entry.txid for entry in entries})
+        txids = sorted({entry.txid for entry in entries} - {NO_TRANSACTION})
         exchanged.forget_txids(conn, name, txids)
+        erasures.forget_erased_keys(conn, name)
         for totals in totals_of(spec):
-            key_log.forget_deleted(conn, totals, txids)
+            by_key = erasures.sums_by_txid(conn, name, totals.parent.table, 1, line.head)
+            key_log.forget_deleted(conn, totals, [*txids, *by_key])
         steps.clear_refusals(conn, name)
         record_erasures.mark_complete(conn, name, line.step)
-    return [f"the erasure from {spans(txids)} is complete"]
+        remaining_rows.recheck(conn, spec)
+        sinks = ", ".join(remaining_rows.stored(conn, name))
+    subject = f"the erasure from {spans(txids)}" if txids else "the erasure by key"
+    return [
+        f"{subject} is delivered, but erased customers still have rows in {sinks}"
+        if sinks
+        else f"{subject} is complete"
+    ]
 
 
 def in_progress(conn: Connection, pipeline: str, txids: Sequence[int]) -> Txids:
     """Select the transactions whose replay is queued or running."""
     running = (row.txid for row in replays.running(conn, pipeline, txids) if row.releases is None)
     return Txids.of((*running, *replays.queued(conn, pipeline, txids)))
+
+
+def _remaining(conn: Connection, pipeline: str) -> Iterator[Pending]:
+    for sink, references in remaining_rows.stored(conn, pipeline).items():
+        example, first = "", min(references)
+        if len(first) > 1 and (line := read_line(conn, pipeline)):
+            topic, partition = line.topics.place(first[1])
+            example = f", starting at _txid={first[0]} _topic={topic} _partition={partition} _offset={first[2]}"
+        yield Pending(
+            f"{sink} still has {counted(len(references), 'row')} of an erased customer{example}. Run "
+            f"`{command_for('erase', pipeline, sink, 'COLUMN=VALUE')}`, or repeat the erasure to check again",
+            needs_operator=True,
+        )
 
 
 def _replays(conn: Connection, pipeline: str, entries: Sequence[Entry]) -> Iterator[Pending]:
@@ -97,19 +121,30 @@ def _deliveries(conn: Connection, pipeline: str, spec: Pipeline | None, entries:
 def _delivery(conn: Connection, row: DestinationRow, replayed: Sequence[tuple[int, int]]) -> Iterator[Pending]:
     if any(row.step < step for _, step in replayed):
         if row.is_attached:
-            yield Pending(f"{row.destination} has not received the replay yet")
+            yield Pending(f"{row.destination} has not received the erasure yet")
         else:
             attach = command_for("attach", row.pipeline, row.destination)
             yield Pending(f"{row.destination} is detached and still has the rows. Run `{attach}`", needs_operator=True)
         return
     gaps = list(filter(_may_hold_rows, destination_gaps.read(conn, row)))
-    if missed := {
+    by_key = [step for txid, step in replayed if txid == NO_TRANSACTION]
+    if any(_misses_key(conn, row, gap, step) for gap in gaps for step in by_key):
+        remedy = command_for("attach", row.pipeline, row.destination, "--anew")
+        yield Pending(f"{row.destination} missed an erasure by key. Run `{remedy}`", needs_operator=True)
+    elif missed := {
         txid for gap in gaps for txid, step in replayed if txid in gap.txids and step <= (gap.last_step or 0)
     }:
         remedy = command_for("attach", row.pipeline, row.destination, "--anew")
         if row.direct:
             remedy = command_for("replay", row.pipeline, "--from", str(min(missed)), "--to", str(max(missed)))
         yield Pending(f"{row.destination} missed the replay of {spans(missed)}. Run `{remedy}`", needs_operator=True)
+
+
+def _misses_key(conn: Connection, row: DestinationRow, gap: Gap, number: int) -> bool:
+    if not (gap.first_step or 0) <= number <= (gap.last_step or 0):
+        return False
+    step = steps.step_of(conn, row.pipeline, number)
+    return step is None or row.sink in (step.erased_from or ())
 
 
 def _may_hold_rows(gap: Gap) -> bool:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
-from sqlalchemy import Connection, bindparam, func, insert, select
+from sqlalchemy import Connection, Select, Text, bindparam, cast, func, insert, select
+from sqlalchemy.dialects.postgresql import array
 
-from ratchet.ledger.schema import erasures
+from ratchet.ledger import record_erasures
+from ratchet.ledger.schema import erasures, exchanged
 from ratchet.ledger.work import Relation
 
 Sum = tuple[int, int]
@@ -25,6 +28,32 @@ def sums_by_txid(conn: Connection, pipeline: str, table: Relation, first: int, l
     conditions = (c.pipeline == pipeline, c.schema == schema, c.name == name, c.txid.between(first, last))
     query = select(c.txid, func.sum(c.rows), func.sum(c.checksum)).where(*conditions).group_by(c.txid)
     return {txid: (int(rows), int(checksum)) for txid, rows, checksum in conn.execute(query)}
+
+
+def fingerprint_losses(
+    conn: Connection, pipeline: str, table: Relation, revisions: Mapping[int, int]
+) -> dict[int, int]:
+    """Return by how much erasures have lowered the fingerprints of a keyed sink's deltas, given their revisions."""
+    span = min(revisions), max(revisions)
+    losses = {txid: checksum for txid, (_, checksum) in sums_by_txid(conn, pipeline, table, *span).items()}
+    for txid, revision, difference in record_erasures.masked(conn, pipeline, ".".join(table), *span):
+        if revisions.get(txid) == revision:
+            losses[txid] = losses.get(txid, 0) + difference
+    return losses
+
+
+def forget_key(conn: Connection, pipeline: str, table: Relation, key: Select[*tuple[Any, ...]]) -> None:
+    """Delete the entries that revisions have made for a key in the key log."""
+    c, (schema, name) = exchanged.c, table
+    is_key = c.key == array([cast(column, Text) for column in key.selected_columns])
+    conn.execute(
+        exchanged.delete().where(c.pipeline == pipeline, c.schema == schema, c.name == name, c.revision >= 0, is_key)
+    )
+
+
+def forget_erased_keys(conn: Connection, pipeline: str) -> None:
+    """Delete the entries that erasures by key have made in the key log."""
+    conn.execute(exchanged.delete().where(exchanged.c.pipeline == pipeline, exchanged.c.revision < 0))
 
 
 def affected_txids(conn: Connection, pipeline: str, first: int, last: int) -> set[int]:

@@ -48,7 +48,9 @@ def count_changed(conn: Connection, pipeline: str, table: Relation, revision: tu
 def forget(conn: Connection, pipeline: str, table: Relation, until: int) -> None:
     """Delete the keys logged up to txid `until`. They are no longer needed once those deltas are compacted."""
     c, (schema, name) = exchanged.c, table
-    conn.execute(delete(exchanged).where(c.pipeline == pipeline, c.schema == schema, c.name == name, c.txid <= until))
+    # An erasure by key has a negative revision, and clears its own entries after their delivery.
+    is_old = c.txid <= until, c.revision >= 0
+    conn.execute(delete(exchanged).where(c.pipeline == pipeline, c.schema == schema, c.name == name, *is_old))
 
 
 def forget_txids(conn: Connection, pipeline: str, txids: Sequence[int]) -> None:

@@ -94,7 +94,11 @@ class First(Keyed, frozen=True):
     def reduced(self, deltas: FromClause, names: Sequence[str]) -> Select[*tuple[Any, ...]]:
         keys = [deltas.c[name] for name in self.key_names]
         rows = select(*(deltas.c[name] for name in (*names, TXID.name)))
-        return distinct_on(rows, *keys).order_by(*keys, *(deltas.c[name] for name in (TXID.name, *_ORDER)))
+        return distinct_on(rows, *keys).order_by(*keys, *self.precedence(deltas))
+
+    def precedence(self, rows: FromClause) -> Sequence[ColumnElement[Any]]:
+        """Return the sort order that puts a key's winning row first."""
+        return [rows.c[name] for name in (TXID.name, *_ORDER)]
 
     def contenders(self, of: Delta, touched: Touched) -> CompoundSelect[*tuple[Any, ...]]:
         """Select the txids of the rows, besides a revision's own, that may lose or gain a key when it is merged."""

@@ -30,7 +30,7 @@ from sqlalchemy.exc import IntegrityError
 from ratchet.errors import StageMismatch
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.work import counted
-from ratchet.sinks import bulk_merge, changed_keys, delta, exchanged, fingerprints
+from ratchet.sinks import bulk_merge, changed_keys, delta, erasures, exchanged, fingerprints
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.key_search import KeySearch, addressed, in_deltas, is_among, without_index
 from ratchet.sinks.keys import count_rows, has_null, key_hash, matches_in, same_keys, temporary, txid_of_key
@@ -280,7 +280,7 @@ class Keyed(Sink, frozen=True):
         count_rows(conn, touched)
         fingerprint = self._start_fingerprint(conn, of)
         previous = None
-        if of.has_totals and not (of.committed and self._delta_faults(conn, of.committed)):
+        if of.has_totals and not (of.committed and self._delta_faults(conn, of.pipeline, of.committed)):
             previous = self._folded(conn, of, "previous", touched, head)
         if of.release is None:
             conn.execute(delete(into).where(into.c._txid == of.txid))
@@ -413,10 +413,10 @@ class Keyed(Sink, frozen=True):
             if one.rows and fingerprints.version_of(one) < fingerprints.VERSION:
                 outdated.append(one.txid)
             if held and (len(held) == _AT_ONCE or self._hashed_with(held[0]) != self._hashed_with(one)):
-                self._check_deltas(conn, held, faults)
+                self._check_deltas(conn, of.pipeline, held, faults)
                 held = []
             held.append(one)
-        self._check_deltas(conn, held, faults)
+        self._check_deltas(conn, of.pipeline, held, faults)
         rows = select(func.count()).select_from(self.delta).where(self.delta.c._txid.between(of.first, of.last))
         unchecked: list[str] = []
         if of.compacted >= of.first:
@@ -521,7 +521,12 @@ class Keyed(Sink, frozen=True):
     def _hashed_with(self, of: Voted) -> tuple[tuple[Column, ...], int]:
         return self._written_with(of), fingerprints.version_of(of)
 
-    def _check_deltas(self, conn: Connection, held: Sequence[Voted], faults: Faults) -> None:
+    def current_fingerprint(self, conn: Connection, committed: Voted) -> int:
+        """Compute a delta's fingerprint with the columns and hash version of its commit."""
+        txid = sa.literal(committed.txid, sa.BigInteger)
+        return int(conn.execute(select(self._fingerprint_of(txid, *self._hashed_with(committed)))).scalar_one())
+
+    def _check_deltas(self, conn: Connection, pipeline: str, held: Sequence[Voted], faults: Faults) -> None:
         """Hold the deltas of transactions that have written the same columns against what was committed."""
         if not held:
             return
@@ -529,24 +534,25 @@ class Keyed(Sink, frozen=True):
         # No declared column begins with _, so none is taken for this one.
         txid = func.unnest(of).column_valued("_of")
         found = dict(map(tuple, conn.execute(select(txid, self._fingerprint_of(txid, *self._hashed_with(held[0]))))))
+        erased = erasures.fingerprint_losses(conn, pipeline, self.table, {one.txid: one.revision for one in held})
         for one in held:
-            if _modulo(found[one.txid]) != (one.applied or {}).get("fingerprint"):
+            if _modulo(int(found[one.txid]) + erased.get(one.txid, 0)) != (one.applied or {}).get("fingerprint"):
                 faults.add(f"{self.name}: the delta of transaction {one.txid} is not the one that was committed")
 
     def _check_before(self, conn: Connection, of: Delta, before: Voted) -> None:
         """StageMismatch where a delta is not as it was committed: by what it folds to together with a release's rows
         nobody could tell any more.
         """
-        if faults := self._delta_faults(conn, before):
+        if faults := self._delta_faults(conn, of.pipeline, before):
             raise StageMismatch(
                 f"{of.pipeline}: {faults[0]}, so no rows were released. Run `ratchet verify {of.pipeline}` for details."
             )
 
-    def _delta_faults(self, conn: Connection, committed: Voted) -> Sequence[str]:
+    def _delta_faults(self, conn: Connection, pipeline: str, committed: Voted) -> Sequence[str]:
         faults = Faults()
         # Of when the sink was of another kind there is nothing.
         if "fingerprint" in (committed.applied or {}):
-            self._check_deltas(conn, [committed], faults)
+            self._check_deltas(conn, pipeline, [committed], faults)
         return faults.lines
 
     def _fold_up_to(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, ClassVar, Literal, NoReturn
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, NoReturn
 
 import sqlalchemy as sa
 from pydantic import field_validator, model_validator
@@ -181,6 +181,10 @@ class Upsert(Keyed, frozen=True):
         keys = [deltas.c[n] for n in self.key_names]
         picked = [deltas.c[name] for name in (*names, TXID.name)]
         return distinct_on(select(*picked), *keys).order_by(*keys, *self._last_first(deltas, deltas.c._txid))
+
+    def precedence(self, rows: FromClause) -> Sequence[sa.ColumnElement[Any]]:
+        """Return the sort order that puts a key's winning row first."""
+        return self._last_first(rows, rows.c._txid)
 
     def _last_first(self, deltas: FromClause, txid: sa.ColumnElement[int]) -> list[sa.UnaryExpression]:
         by = [deltas.c[self.order].desc().nulls_last()] if self.order else []

@@ -194,7 +194,7 @@ def test_deleted_rows_are_not_recomputed(line):
 
 CANNOT = [
     ("everything", {"a": "1"}, "there is no sink 'everything'; it has every, others, mine, totals"),
-    ("totals", {"k": "1"}, "totals stores one state per key, so it has no individual rows"),
+    ("totals", {"other": "1"}, "totals is erased by its whole key"),
     ("every", {"c": "1"}, "every has no column 'c'; it has a, b"),
     ("every", {"a": "xyzzy"}, "a value is invalid for its column's type"),
     ("every", {"a": "9" * 40}, "a value is invalid for its column's type"),

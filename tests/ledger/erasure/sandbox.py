@@ -1,8 +1,13 @@
 """A sandbox that erases kept records, and searches its whole database."""
 
+import re
+import shlex
+
 from ratchet import Accumulate, Append, Json, Pipeline, Topic, Upsert
+from ratchet.ledger import kept, kept_copies
 from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.protocol import erasures
+from ratchet.protocol.kept_horizon import copy_settings
 from ratchet.source.kept import codec
 from ratchet.testing import Record
 from tests.ledger.retention.sandbox import AUDIT, OperatedSandbox
@@ -27,6 +32,24 @@ class ErasingSandbox(OperatedSandbox):
     def erase_records(self, dry_run=False, confirm=None, **key):
         key, options = {name: str(value) for name, value in key.items()}, {"dry_run": dry_run, "confirm": confirm}
         return erase_records(self.ledger, self.spec, key, *AUDIT, endpoints=self._endpoints, **options)
+
+    def expire(self, last):
+        """Delete the kept records up to a transaction for good."""
+        with self.ledger.begin() as conn:
+            for txid in range(1, last + 1):
+                kept.delete(conn, self.spec.name, txid)
+            kept_copies.write(conn, kept_copies.Progress(self.spec.name, copy_settings(self.spec), examined=last))
+
+    def follow(self, messages, value=ALICE):
+        """Run the erase commands that the messages recommend, each after the pending replays."""
+        commands = re.findall(r"`ratchet erase shop (.*?) --reason …`", " ".join(messages))
+        assert commands
+        for sink, *conditions in map(shlex.split, commands):
+            self.commit()
+            key = dict(each.replace("VALUE", str(value)).split("=", 1) for each in conditions)
+            self.erase_records(**key) if sink == "kept_records" else self.erase(sink, **key)
+        self.commit()
+        self.maintain()
 
     def pending(self):
         with self.ledger.snapshot() as conn:

@@ -54,9 +54,10 @@ def test_erasure_keeps_the_progress_of_the_copy(open_box):
     box.commit([order(2, ALICE), order(3, BOB)])
     with box.ledger.begin() as conn:
         kept_copies.write(conn, kept_copies.Progress("shop", copy_settings(box.spec), examined=2))
-    for customer in (ALICE, BOB):
+    for customer, remaining in ((ALICE, {"orders": 1}), (BOB, {})):
         result = box.erase_records(customer=customer)
-        assert not result.problems and any("SINK COLUMN=VALUE" in each.removal for each in result.copies)
+        assert result.remaining == remaining and len(result.problems) == len(remaining)
+        assert any("SINK COLUMN=VALUE" in each.removal for each in result.copies)
 
 
 def test_restored_sink_has_a_gap(open_box):

@@ -9,11 +9,12 @@ import pytest
 from ratchet import Append, Avro, CloudEvents, Csv, Debezium, Json, KafkaConnect, Pipeline, Route, Topic
 from ratchet.errors import IllegalMove, KeptRecordsDamaged, SettingsError
 from ratchet.formats.envelope import Envelope
+from ratchet.formats.projection import project
 from ratchet.formats.registry import client
 from ratchet.ledger.topics import Topics
 from ratchet.operate.deletion import record_search
 from ratchet.operate.deletion.record_conditions import Conditions
-from ratchet.operate.deletion.record_matcher import Matcher, _restricted
+from ratchet.operate.deletion.record_matcher import Matcher, Reading
 from ratchet.testing import Record
 from ratchet.testing.records import batch_of
 from tests.ledger.replays.test_kept_schemas import CASES, CONNECTION, REGISTERED, declare, registry  # noqa: F401
@@ -37,7 +38,11 @@ def avro(row):
 
 
 def matches(source, records, **fields):
-    return Matcher("t", source, Conditions(fields), [], {}).compare(batch_of(records)).matches.tolist()
+    return (
+        Matcher("t", [Reading(source, Conditions(fields).values_in(source.columns))], {})
+        .compare(batch_of(records))
+        .matches.tolist()
+    )
 
 
 def locations(result):
@@ -97,7 +102,7 @@ def test_values_are_compared_by_type(kind, path, text, same, other):
 )
 def test_invalid_input(given, error):
     with pytest.raises(SettingsError, match=error) as raised:
-        Conditions.parse(spec_of(), Topics.one("t"), given).check_reason(f"asked by {ALICE}")
+        Conditions.parse(spec_of(), Topics.one("t"), given, {"t": spec_of().source}).check_reason(f"asked by {ALICE}")
     assert ALICE not in str(raised.value)
 
 
@@ -212,6 +217,6 @@ def test_each_column_decodes_alone(name):
     batch = batch_of([Record(each, headers=dict(case.headers)) for each, rows in case.values.items() if rows])
     whole = Envelope(source).open(batch).rows
     for column in source.columns:
-        alone = Envelope(_restricted(source, [column.name])).open(batch).rows
+        alone = Envelope(project(source, [column])).open(batch).rows
         cells = [set(map(str, rows.select(["_offset", column.name]).to_pylist())) for rows in (alone, whole)]
         assert cells[0] == cells[1]

@@ -266,7 +266,7 @@ def test_interruption_at_every_write(box):
 def test_sink_erasure_keeps_its_ban(box):
     assert "the kept records" in {copy.location for copy in box.erase("orders", customer=ALICE).copies}
     result = box.erase_records(customer=ALICE)
-    assert result.problems and not result.replays and not result.pending
+    assert result.problems and not result.replays and result.remaining == {"dead_letters": 1}
     assert box.tables_with(ALICE) == {"ratchet_delta.dead_letters"} and box.verify() == []
     with pytest.raises(NotRevisable, match="erased"):
         box.replay(1)
@@ -359,6 +359,7 @@ def test_privileges(open_box, roles):  # noqa: F811
 def test_command(box, monkeypatch):
     monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: box.spec)
     monkeypatch.setattr("ratchet.commands.context.ledger_url", lambda: box.url)
+    monkeypatch.setattr("ratchet.commands.erase.optional_spark_url", lambda: None)
 
     def run(*options, answer=None):
         arguments = ["erase", "shop", "kept_records", f"customer={ALICE}", "--reason", "request 4711", *options]
@@ -368,7 +369,8 @@ def test_command(box, monkeypatch):
 
     declined = run(answer="n\n")
     assert declined.exit_code == 1 and "would erase 2 kept records" in declined.stderr and not box.pending()
-    assert json.loads(run("--dry-run", "--json").stdout)["topics"] == {"shop": 2}
+    plan = json.loads(run("--dry-run", "--json").stdout)
+    assert plan["topics"] == {"shop": 2} and "could not check what else" in plan["warnings"][0]
     assert "ERASURE PENDING: the replay of transaction 1" in run(answer="y\n").stdout
     box.commit()
     assert "no erasure is pending" in run("--yes").stdout

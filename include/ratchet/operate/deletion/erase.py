@@ -1,9 +1,10 @@
-"""`ratchet erase`: delete matching rows from an Append, and record the erasure for `verify`."""
+"""`ratchet erase`: delete an Append's matching rows or a keyed sink's key, and record the erasure for `verify`."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
@@ -11,24 +12,29 @@ from sqlalchemy import ColumnElement, Connection, func, select, text
 from sqlalchemy.exc import DataError, DBAPIError, IntegrityError, ProgrammingError
 
 from ratchet.errors import IllegalMove, SettingsError
-from ratchet.ledger import history, kept, periods, record_erasures, steps
+from ratchet.ledger import history, periods, record_erasures, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows, read_line, read_transaction
 from ratchet.ledger.work import counted
-from ratchet.operate.deletion.remaining_copies import RemainingCopy, direct_removal, kept_records_name, remaining_copies
+from ratchet.operate.deletion.key_erasure import KeyErasure, check_key
+from ratchet.operate.deletion.record_conditions import Conditions
+from ratchet.operate.deletion.remaining_copies import RemainingCopy, direct_removal, remaining_copies
 from ratchet.operate.migration.removed_sinks import removed_sinks
 from ratchet.operate.naming import TOPIC, resolve_partition
-from ratchet.protocol import replays
+from ratchet.protocol import remaining_rows, replays
 from ratchet.protocol.applied import voted
+from ratchet.protocol.erasures import pending
 from ratchet.sinks import erasures
 from ratchet.sinks.append_only import Kept
+from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink, Stretch
 from ratchet.sinks.schema import validation
 from ratchet.sinks.types import TXID
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.spec.quoting import printable
 from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
 
@@ -62,11 +68,37 @@ class Erased:
     warnings: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
     """The reasons why some rows stay in the sinks."""
+    remaining: dict[str, int] = field(default_factory=dict[str, int])
+    """The customer's rows that stay visible, by sink."""
+    shared_keys: dict[str, int] = field(default_factory=dict[str, int])
+    """The keys of erased records that keep other versions, by sink."""
+    reverted: dict[str, int] = field(default_factory=dict[str, int])
+    """The rows that change to another version of their key, by sink."""
+    unchecked: tuple[str, ...] = ()
+    """The sinks that could not be searched for rows that no replay reaches."""
+    effects: tuple[str, ...] = ()
+    """A dry run's preview of the replays."""
+    row: dict[str, str | None] | None = None
+    """Set for a keyed sink, whose delta rows `rows` then counts. Only a dry run has the visible row's values."""
+    unreplayable: tuple[int, ...] = ()
+    """The transactions that an erasure by key bars from replays."""
 
 
 def describe_copies(result: Erased) -> list[str]:
     lines = [f"  {copy.location} ({copy.kind}): {copy.removal}" for copy in result.copies]
     return ["Copies may remain in these locations:", *lines] if lines else []
+
+
+def describe_key(result: Erased) -> list[str]:
+    """Describe an erasure by key. Only a dry run shows the row."""
+    verb = "would erase" if result.dry_run else "erased"
+    lines = [f"{verb} the key and {counted(sum(result.rows.values()), 'row')} of its deltas"]
+    if result.row:
+        values = ", ".join(f"{name} {'null' if value is None else value}" for name, value in result.row.items())
+        lines.append(f"the whole row goes, including what other people have contributed to it: {printable(values)}")
+    if result.unreplayable:
+        lines.append(f"{spans(result.unreplayable)} {'could' if result.dry_run else 'can'} no longer be replayed")
+    return [f"{result.pipeline}: {result.sink}: {line}" for line in lines]
 
 
 def lines_of(result: Erased) -> list[str]:
@@ -79,6 +111,8 @@ def lines_of(result: Erased) -> list[str]:
         ]
     elif result.recorded and not result.rows:
         lines = [f"{prefix}: the transactions are pruned and cannot be replayed; the deletion was not checked"]
+    elif result.rows and result.row is not None:
+        lines = describe_key(result)
     elif result.rows:
         first, last = min(result.rows), max(result.rows)
         affected = (
@@ -97,6 +131,7 @@ def lines_of(result: Erased) -> list[str]:
         f"{prefix}: a foreign key or trigger also deletes {counted(rows, 'row')} in {table}"
         for table, rows in result.cascaded.items()
     ]
+    lines += [f"{result.pipeline}: ERASURE PENDING: {each}" for each in result.pending]
     lines += describe_copies(result)
     if result.beyond:
         lines.append(
@@ -132,14 +167,14 @@ def erase(
     *,
     dry_run: bool = False,
 ) -> Erased:
-    """Delete the visible rows that match every column of `key`, in one database transaction.
+    """Delete the rows that match every column of `key`, in one database transaction.
 
     The ledger records their count and checksum by transaction, without values, so that the remaining rows can be
     verified. Affected transactions can no longer be replayed, because that would restore the rows.
 
     Raises:
-        SettingsError: The sink stores no individual rows, a column or value is invalid, or a partition is ambiguous.
-        IllegalMove: The pipeline is not in the ledger, or has undelivered rows.
+        SettingsError: The sink is direct or derived, a key, column or value is invalid, or a partition is ambiguous.
+        IllegalMove: The pipeline is not in the ledger, has undelivered rows, or keeps the records of this key.
     """
     with ledger.begin(dry_run=dry_run) as conn:
         target = _erasable_sink(conn, spec, sink, key)
@@ -147,23 +182,41 @@ def erase(
         lock_rows(conn, spec.name)
         # A concurrent commit must not lose rows before they are delivered.
         has_destinations = any(each.sink == target.name for each in steps.destinations_of(conn, spec.name))
-        line = lock_pipeline(conn, spec.name) if has_destinations else read_line(conn, spec.name)
+        line = lock_pipeline(conn, spec.name) if has_destinations or target.key_columns else read_line(conn, spec.name)
         if line is None:
             raise IllegalMove(f"pipeline {spec.name} is not in the ledger")
         mismatch = validation.find_mismatch(conn, spec)
         if mismatch:
             raise SettingsError(f"{spec.name}: nothing was erased: {mismatch}")
+        # Interpret timestamps without a time zone the same way in every session.
+        conn.execute(text("set local timezone to 'UTC'"))
+        if isinstance(target, Keyed):
+            return _erase_key(KeyErasure(conn, spec, line, target, key), reason, who, dry_run=dry_run)
         if has_destinations and steps.is_behind(conn, spec.name):
             raise IllegalMove(
                 f"{spec.name}: a destination has undelivered rows, so nothing was erased. Try again when "
                 f"`ratchet status {spec.name}` shows that it is up to date."
             )
-        # Interpret timestamps without a time zone the same way in every session.
-        conn.execute(text("set local timezone to 'UTC'"))
         deleted = _deleted_elsewhere(conn, target)
         erased = _delete_rows(conn, spec, target, resolve_partition(spec.name, line.topics, key), line, say)
         cascaded = dict(_deleted_elsewhere(conn, target) - deleted)
         return replace(record(conn, spec, line, target, key, erased, reason, who), dry_run=dry_run, cascaded=cascaded)
+
+
+def _erase_key(erasure: KeyErasure, reason: str, who: str, *, dry_run: bool) -> Erased:
+    conn, spec = erasure.conn, erasure.spec
+    Conditions({name: value for name, value in erasure.key.items() if value}).check_reason(reason)
+    with _hiding_values(spec, erasure.sink):
+        erased = erasure.run(reason, who)
+    result = record(conn, spec, erasure.line, erasure.sink, erasure.key, erased.sums, reason, who)
+    return replace(
+        result,
+        dry_run=dry_run,
+        copies=(*erased.copies, *result.copies),
+        pending=() if dry_run else tuple(each.message for each in pending(conn, spec.name, spec)),
+        row=erased.row if dry_run else {},
+        unreplayable=erased.unreplayable,
+    )
 
 
 def record(
@@ -181,7 +234,7 @@ def record(
     if awaited := record_erasures.unreplayed(conn, spec.name) & Txids.of(erased):
         raise IllegalMove(
             f"{spec.name}: an erasure of kept records awaits the replay of {spans(awaited)}, which this command would "
-            f"rule out; nothing was erased. Try again when `ratchet status {spec.name}` shows no pending erasure."
+            f"rule out; nothing was erased. Try again when `ratchet status {spec.name}` shows no pending replay."
         )
     steps.clear_refusals(conn, spec.name)
     # Lock the transactions last, because a begin task that replays one waits for its row.
@@ -190,8 +243,11 @@ def record(
         detail = {"why": reason, "sink": sink.name, "columns": sorted(key), "rows": erased[txid][0]}
         history.record(conn, row, who=who, move=MOVE, detail=detail)
     erasures.record(conn, spec.name, sink.table, erased, who, reason)
+    remaining_rows.recheck(conn, spec)
+    # A merged delta stands for earlier transactions too.
+    is_merged = sink.is_compacted and any(txid <= line.compacted for txid in erased)
     # Rows that were deleted from a direct sink are not counted if their transactions are pruned.
-    if sink.is_direct and (line.pruned or not erased):
+    if is_merged or (sink.is_direct and (line.pruned or not erased)):
         periods.restate(conn, spec.name, MOVE)
     elif erased and sink.name != DEAD_LETTERS:
         periods.restate_erasure(conn, spec.name, Txids.of(erased))
@@ -205,12 +261,18 @@ def record(
 def _delete_rows(
     conn: Connection, spec: Pipeline, sink: Kept, key: Mapping[str, str], line: Line, say: Callable[[str], None]
 ) -> dict[int, erasures.Sum]:
-    try:
+    with _hiding_values(spec, sink):
         txids = sink.txids_with(conn, spec.name, key, line.head)
         if not txids:
             return {}
         stretch = Stretch(spec.name, txids[0], txids[-1], line.compacted, say)
         return sink.erase(conn, stretch, voted(conn, spec.name, sink, txids[0], txids[-1]), key)
+
+
+@contextmanager
+def _hiding_values(spec: Pipeline, sink: Sink) -> Generator[None]:
+    try:
+        yield
     except (DataError, ProgrammingError, IntegrityError) as error:
         raise SettingsError(f"{spec.name}: {sink.name}: {_without_values(error)}; nothing was erased") from None
 
@@ -246,7 +308,7 @@ def _pending_conditions(pipeline: str) -> tuple[ColumnElement[bool], ...]:
     return c.pipeline == pipeline, is_unfinished(), (c.revision == 0) | c.halted_at.is_(None)
 
 
-def _erasable_sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str, str]) -> Kept:
+def _erasable_sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str, str]) -> Kept | Keyed:
     sinks = {sink.name: sink for sink in all_sinks_of(spec)}
     if name not in sinks:
         for removed in removed_sinks(conn, spec):
@@ -260,11 +322,6 @@ def _erasable_sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str
     if name not in sinks:
         raise SettingsError(f"{spec.name}: there is no sink {name!r}; it has {', '.join(sinks)}")
     target = sinks[name]
-    if not isinstance(target, Kept) and not target.is_direct and kept.totals(conn, [spec.name]):
-        raise SettingsError(
-            f"{spec.name}: {name} has no individual rows to erase. Run `ratchet erase {spec.name} "
-            f"{kept_records_name(spec)} COLUMN=VALUE --reason …`, which updates every sink."
-        )
     if target.is_direct:
         raise SettingsError(
             f"{spec.name}: the rows of {name} are only in {target.destinations[0].address}, so nothing was erased. "
@@ -272,14 +329,13 @@ def _erasable_sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str
         )
     if target.derived_from:
         raise SettingsError(
-            f"{spec.name}: {name} is computed from {target.derived_from}, so nothing was erased. Remove the rows "
-            "there, with a deletion or a replay."
+            f"{spec.name}: {name} is computed from {target.derived_from}, so nothing was erased. Erase the keys "
+            "there, and the totals follow."
         )
-    if not isinstance(target, Kept):
-        raise SettingsError(
-            f"{spec.name}: {name} stores one state per key, so it has no individual rows to erase. To delete an "
-            "Upsert's key, send a tombstone; its deltas are compacted after keep_deltas."
-        )
+    if isinstance(target, Keyed):
+        check_key(spec.name, target, key)
+        return target
+    assert isinstance(target, Kept), "every other sink has individual rows"
     columns = [*(column.name for column in (*target.written, TXID)), TOPIC]
     for column in key:
         if column not in columns:

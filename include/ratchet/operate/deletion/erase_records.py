@@ -22,28 +22,34 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_row, lock_pipeline, lock_rows, move, read_line, read_transaction
-from ratchet.ledger.work import clause, counted
+from ratchet.ledger.work import counted
+from ratchet.operate.deletion import key_versions
+from ratchet.operate.deletion.coverage import Coverage, classify
 from ratchet.operate.deletion.erase import MOVE, Erased, describe_copies
 from ratchet.operate.deletion.record_conditions import Conditions
-from ratchet.operate.deletion.record_copies import AFTER_COPY, awaiting_copy, copies_after
+from ratchet.operate.deletion.record_copies import AFTER_COPY, copies_after
+from ratchet.operate.deletion.record_formats import sources_of
 from ratchet.operate.deletion.record_search import Search
 from ratchet.operate.deletion.remaining_copies import KEPT_RECORDS
+from ratchet.operate.deletion.shortfalls import Shortfalls
+from ratchet.operate.deletion.sink_check import Findings, SinkCheck, count_rows
 from ratchet.operate.replays.advice import lookup_warning
 from ratchet.operate.snapshot.versions import summaries
-from ratchet.protocol import erasures, orphans, replays
-from ratchet.protocol.eligibility import Eligibility, Reason
+from ratchet.protocol import erasures, orphans, remaining_rows, replays
+from ratchet.protocol.eligibility import Reason
 from ratchet.protocol.gate_kinds import Condition
 from ratchet.protocol.kept_horizon import first_to_copy
 from ratchet.protocol.offsets.generations import source_of
 from ratchet.sinks.schema import validation
+from ratchet.sinks.upsert import Upsert
 from ratchet.source.kept import writer
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
 
-_PERMANENT = Reason.PRUNED, Reason.MERGED, Reason.EXPIRED, Reason.ERASED
-"""No operator can remove these obstacles, so refusing the erasure would only preserve the records."""
+Preview = Callable[[Erased, Mapping[int, Sequence[Position]]], Erased]
+"""Adds the effects of a plan's replays to it, given the positions of the records to erase."""
 _FENCED = "kept records were erased, so a new replay replaces it"
 
 
@@ -58,16 +64,17 @@ def erase_records(
     endpoints: Mapping[str, Endpoint] = MappingProxyType({}),
     dry_run: bool = False,
     confirm: Callable[[Erased], object] | None = None,
+    preview: Preview | None = None,
 ) -> Erased:
     """Erase the kept records that match every condition of `key`, in one database transaction.
 
     The replays of earlier erasures that were cancelled or given up are queued again. `confirm` gets the plan before
-    anything changes, and may raise an exception to stop it.
+    anything changes, and may raise an exception to stop it. A dry run calls `preview`.
 
     Raises:
         SettingsError: A condition or the reason is invalid, or the spec is not migrated.
         IllegalMove: The match is ambiguous, or a record also has other customers' rows.
-        NotRevisable: A replay is not possible until the operator removes an obstacle.
+        NotRevisable: A replay has an obstacle that the operator can remove, or would clear a removed column.
         KeptRecordsDamaged: A transaction could not be searched.
     """
     with ledger.snapshot() as conn:
@@ -75,23 +82,29 @@ def erase_records(
         if not (kept.totals(conn, [spec.name]) or record_erasures.txids(conn, spec.name)):
             remedy = AFTER_COPY if first_to_copy(conn, spec, line) <= line.head else "Name a sink to erase its rows"
             raise IllegalMove(f"{spec.name}: the pipeline has no kept records. {remedy}.")
-    conditions = Conditions.parse(spec, line.topics, key)
+        sources = sources_of(conn, spec, line, endpoints)
+    conditions = Conditions.parse(spec, line.topics, key, sources)
     conditions.check_reason(reason)
-    search = Search(ledger, spec, line, conditions, endpoints, say)
+    search = Search(ledger, spec, line, conditions, sources, endpoints, say)
     search.run()
     _check_matches(search)
+    say(f"{spec.name}: checking the sinks")
     with ledger.snapshot() as conn:
-        search.keep_needed_deletions(conn, Txids.of(_replays(conn, search)[1]))
-        wanted, impossible = _replays(conn, search)
-        plan = _plan(conn, search, tuple(key), wanted, impossible)
+        check = SinkCheck(conn, search, _coverage(conn, search))
+        check.keep_needed_deletions()
+        coverage = _coverage(conn, search)
+        findings = check.findings(coverage)
+        _check_columns(spec.name, check.cleared_columns())
+        plan = _plan(conn, search, tuple(key), coverage, findings)
     if dry_run:
-        return plan
-    if confirm and (wanted or impossible):
+        return preview(plan, search.by_txid()) if preview and plan.replays else plan
+    if confirm and (coverage.to_queue or coverage.obstacles):
         confirm(plan)
     with ledger.begin() as conn:
         # The chunks of an unfinished copy from Kafka could not be searched.
         kept_copies.restart_partial(conn, spec.name)
-        _apply(conn, search, plan, impossible, reason, who, say)
+        _apply(conn, search, plan, coverage.obstacles, reason, who, say)
+        _record_findings(conn, spec, coverage, findings, reason, who)
     orphans.discard_finished(ledger, spec.name)
     erasures.complete(ledger, spec)
     with ledger.snapshot() as conn:
@@ -107,6 +120,7 @@ def summarize(result: Erased) -> list[str]:
         lines = [f"{erased} {counted(sum(result.rows.values()), 'kept record')} of {spans(result.rows)} ({topics})"]
     if result.replays:
         lines.append(f"{queued} a replay of {spans(result.replays)}, which updates the sinks and destinations")
+    lines += result.effects
     lines += [*(f"WARNING: {each}" for each in result.warnings), *(f"INCOMPLETE: {each}" for each in result.problems)]
     return [f"{result.pipeline}: {line}" for line in lines]
 
@@ -144,43 +158,34 @@ def _check_matches(search: Search) -> None:
         )
 
 
-def _replays(conn: Connection, search: Search) -> tuple[list[int], dict[int, Reason]]:
-    """Return the transactions to replay, and those that can never be replayed. Raises NotRevisable for any other."""
-    spec = search.spec
-    earlier = record_erasures.unreplayed(conn, spec.name)
-    stopped = earlier - erasures.in_progress(conn, spec.name, list(earlier))
-    txids = sorted({*stopped, *(each.txid for each in search.matches)})
-    line = _checked(conn, spec, read_line(conn, spec.name))
-    refusals = Eligibility(conn, spec, line, selected=txids).refusals(txids, allow_repairs=False) if txids else {}
-    if blocked := sorted(txid for txid, each in refusals.items() if each.reason not in _PERMANENT):
+def _coverage(conn: Connection, search: Search) -> Coverage:
+    return classify(conn, search, _checked(conn, search.spec, read_line(conn, search.spec.name)))
+
+
+def _check_columns(pipeline: str, cleared: Mapping[str, Sequence[int]]) -> None:
+    if txids := Txids.of(txid for each in cleared.values() for txid in each):
         raise NotRevisable(
-            f"{spec.name}: nothing was erased, because {spans(blocked)} cannot be replayed: "
-            f"{clause(refusals[blocked[0]].message)}."
+            f"{pipeline}: nothing was erased, because the replay of {spans(txids)} would clear the removed column "
+            f"{', '.join(cleared)} in other rows. Declare it again, or give up its values with `ratchet replay "
+            f"{pipeline} --from {txids.first} --to {txids.last} --reason …`, and repeat the command."
         )
-    return [txid for txid in txids if txid not in refusals], {txid: each.reason for txid, each in refusals.items()}
 
 
 def _plan(
-    conn: Connection, search: Search, columns: tuple[str, ...], wanted: Sequence[int], impossible: Mapping[int, Reason]
+    conn: Connection, search: Search, columns: tuple[str, ...], coverage: Coverage, findings: Sequence[Findings]
 ) -> Erased:
-    spec, line = search.spec, search.line
-    warnings = list(lookup_warning(spec)) if wanted else []
+    spec, line, wanted = search.spec, search.line, coverage.to_queue
+    shortfalls = Shortfalls(search, coverage, findings)
+    warnings = [each.removeprefix("WARNING: ") for each in lookup_warning(spec) if wanted]
     if stale := tuple(summaries(conn, spec, wanted, only_stale=True)):
         warnings.append(
             f"the replays also apply code version {spec.code_hash} to all other records of {spans(stale)}. Preview "
-            f"that with `ratchet replay {spec.name} --from {stale[0]} --to {stale[-1]} --dry-run`"
+            "that with --dry-run"
         )
         if any(isinstance(gate, Condition) for gate in spec.gates):
             warnings.append(
                 "with other code, each Condition must hold without the erased records. If in doubt, replay first"
             )
-    problems = tuple(
-        f"the sinks keep the rows of {spans([txid for txid in impossible if impossible[txid] is cause])}, which "
-        f"cannot be replayed because {cause.value}"
-        for cause in dict.fromkeys(impossible.values())
-    )
-    if uncopied := awaiting_copy(conn, search):
-        problems += (f"the records of {spans(uncopied)} were not searched, and their copy from Kafka will be kept",)
     return Erased(
         spec.name,
         KEPT_RECORDS,
@@ -189,13 +194,17 @@ def _plan(
         line.head,
         line.last_txid - line.head,
         dry_run=True,
-        copies=tuple(copies_after(conn, search, Txids.of(impossible))),
+        copies=(*shortfalls.hidden_versions(), *copies_after(conn, search, coverage)),
         topics=search.by_topic(),
-        replays=tuple(wanted),
+        replays=wanted,
         stale=stale,
         pending=_pending(conn, spec),
-        warnings=tuple(warnings),
-        problems=problems,
+        warnings=(*warnings, *shortfalls.warnings()),
+        problems=tuple(shortfalls.problems()),
+        remaining={each.sink.name: count_rows(each.remaining) for each in findings if each.remaining},
+        shared_keys={each.sink.name: len(each.shared) for each in findings if each.shared},
+        reverted={each.sink.name: each.reverted for each in findings if each.reverted},
+        unchecked=tuple(each.sink.name for each in findings if each.is_unchecked),
     )
 
 
@@ -219,8 +228,8 @@ def _apply(
         say(f"{name}: rewriting transaction {txid}")
         _remove(conn, name, txid, positions)
     lock_pipeline(conn, name)
-    wanted, refused = _replays(conn, search)
-    if refused.keys() != impossible.keys():
+    coverage = _coverage(conn, search)
+    if coverage.obstacles.keys() != impossible.keys():
         raise _changed(name)
     for txid, positions in matches.items():
         detail = {"why": reason, "sink": KEPT_RECORDS, "columns": sorted(plan.columns), "rows": len(positions)}
@@ -229,7 +238,7 @@ def _apply(
     for txid in impossible:
         record_erasures.abandon(conn, name, txid)
     fenced = [_fence(conn, row, who) for row in replays.running(conn, name, list(matches))]
-    replays.enqueue(conn, spec, wanted, who, reason)
+    replays.enqueue(conn, spec, coverage.to_queue, who, reason)
     for row in (each for each in fenced if each.txid not in impossible):
         # The new replay takes over the operator's decisions about the one that it replaces.
         if row.may_lose_values and row.code_hash == spec.code_hash:
@@ -237,6 +246,18 @@ def _apply(
         if row.cutoff is None and read_transaction(conn, name, row.txid).cutoff:
             replays.admit_late(conn, name, [row.txid], who, reason)
     steps.clear_refusals(conn, name)
+
+
+def _record_findings(
+    conn: Connection, spec: Pipeline, coverage: Coverage, findings: Sequence[Findings], reason: str, who: str
+) -> None:
+    for each in findings:
+        if isinstance(each.sink, Upsert):
+            key_versions.mask(conn, spec.name, each.sink, each.deleted)
+    unreachable = coverage.unreachable
+    rows = {each.sink.name: [row.reference for row in each.remaining if row.txid in unreachable] for each in findings}
+    remaining_rows.add(conn, spec.name, rows, who, reason)
+    remaining_rows.recheck(conn, spec)
 
 
 def _remove(conn: Connection, pipeline: str, txid: int, positions: Sequence[Position]) -> None:

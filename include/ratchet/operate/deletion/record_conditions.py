@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 import numpy as np
@@ -39,7 +39,9 @@ class Conditions:
     txids: range = _ALL_TXIDS
 
     @classmethod
-    def parse(cls, spec: Pipeline, topics: Topics, given: Mapping[str, str]) -> Conditions:
+    def parse(
+        cls, spec: Pipeline, topics: Topics, given: Mapping[str, str], sources: Mapping[str, Topic]
+    ) -> Conditions:
         """Raises SettingsError if a condition is invalid, or if they identify no record."""
         result = cls(
             {name: value for name, value in given.items() if name not in _RESERVED},
@@ -59,12 +61,12 @@ class Conditions:
             )
         if not result.fields and result.key is None and result.offset is None:
             raise SettingsError(f"{spec.name}: the conditions identify no record. Add a column, {_KEY} or {_OFFSET}.")
-        sources = [source for name in result.topics or topics.names if (source := source_for(spec, name))]
-        if result.fields and not [values for source in sources if (values := result.values_in(source))]:
-            names = dict.fromkeys(column.name for source in sources for column in source.columns)
+        selected = [sources[name] for name in result.topics or topics.names if name in sources]
+        if result.fields and not [values for source in selected if (values := result.values_in(source.columns))]:
+            names = ", ".join(dict.fromkeys(column.name for source in selected for column in source.columns))
+            columns = f"source columns ({names}), " if names else ""
             raise SettingsError(
-                f"{spec.name}: no topic declares {' and '.join(result.fields)}. Use source columns "
-                f"({', '.join(names)}), {_KEY} or a position."
+                f"{spec.name}: no topic declares {' and '.join(result.fields)}. Use {columns}{_KEY} or a position."
             )
         return result
 
@@ -73,9 +75,9 @@ class Conditions:
         """The values that identify the customer."""
         return [*map(_encoded, self.fields.values()), *([self.key] if self.key else [])]
 
-    def values_in(self, source: Topic) -> dict[str, pa.Scalar] | None:
-        """Convert the values to a topic's column types. Returns None if it lacks a column."""
-        types = {path: kind for path in self.fields if (kind := _type_at(source, path))}
+    def values_in(self, columns: Sequence[Column]) -> dict[str, pa.Scalar] | None:
+        """Convert the values to the types of these columns. Returns None if one is missing."""
+        types = {path: kind for path in self.fields if (kind := _type_at(columns, path))}
         if len(types) < len(self.fields):
             return None
         return {path: _value(path, kind, self.fields[path]) for path, kind in types.items()}
@@ -100,16 +102,16 @@ class Conditions:
             raise SettingsError("The reason contains a value to erase, and the history would keep it. Reword --reason.")
 
 
-def source_for(spec: Pipeline, topic: str) -> Topic | None:
-    """Return the declaration of a topic, or None if it has no route."""
-    return next(
-        (each.source for each in spec.routes if each.source.title == topic), None if spec.routes else spec.source
-    )
+def sql_text(value: object) -> str | None:
+    """Format a scalar as PostgreSQL parses it."""
+    if isinstance(value, bytes):
+        return f"\\x{value.hex()}"
+    return None if value is None else str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _type_at(source: Topic, path: str) -> Type | None:
+def _type_at(columns: Sequence[Column], path: str) -> Type | None:
     name, *members = path.split(".")
-    kind = next((column.type for column in source.columns if column.name == name), None)
+    kind = next((column.type for column in columns if column.name == name), None)
     for member in members:
         kind = next((m.type for m in kind.members if m.name == member), None) if isinstance(kind, Struct) else None
     return kind

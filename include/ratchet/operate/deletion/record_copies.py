@@ -6,14 +6,12 @@ from collections.abc import Iterator
 
 from sqlalchemy import Connection, select
 
-from ratchet.ledger import kept, record_erasures, steps
-from ratchet.ledger.schema import transactions
-from ratchet.ledger.states import State
+from ratchet.ledger import record_erasures, steps
 from ratchet.ledger.work import counted
+from ratchet.operate.deletion.coverage import Coverage
 from ratchet.operate.deletion.record_search import Search
 from ratchet.operate.deletion.remaining_copies import RemainingCopy, in_destination, in_removed_sinks, outside_sinks
 from ratchet.protocol import sink_gaps
-from ratchet.protocol.kept_horizon import first_to_copy
 from ratchet.sinks.lookup import all_sinks_of, sink_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
@@ -23,28 +21,14 @@ _BY_POSITION = "Erase the customer's by position"
 AFTER_COPY = "Repeat the erasure when `ratchet status` shows that the maintenance DAG has nothing left to copy"
 
 
-def copies_after(conn: Connection, search: Search, unreplayable: Txids) -> Iterator[RemainingCopy]:
+def copies_after(conn: Connection, search: Search, coverage: Coverage) -> Iterator[RemainingCopy]:
     """List the locations without quoting a value."""
     yield from _unmatched(search)
-    yield from _unsearched(conn, search, unreplayable)
+    yield from _unsearched(search, coverage)
     yield from _restored_sinks(conn, search)
     yield from in_removed_sinks(conn, search.spec)
     yield from _destinations(conn, search.spec)
     yield from outside_sinks(conn, search.spec, search.line, is_replayed=True)
-
-
-def awaiting_copy(conn: Connection, search: Search) -> Txids:
-    """Return the selected transactions whose copy from Kafka had not finished when they were searched."""
-    spec, line, wanted = search.spec, search.line, search.conditions.txids
-    txids = Txids.between(first_to_copy(conn, spec, line), line.head)
-    if totals := kept.totals(conn, [spec.name]).get(spec.name):
-        txids |= totals.txids
-    return (txids & Txids.between(wanted[0], min(wanted[-1], line.head))) - search.searched - _voided(conn, spec.name)
-
-
-def _voided(conn: Connection, pipeline: str) -> Txids:
-    t = transactions.c
-    return Txids.of(conn.scalars(select(t.txid).where(t.pipeline == pipeline, t.state == State.VOIDED)))
 
 
 def _restored_sinks(conn: Connection, search: Search) -> Iterator[RemainingCopy]:
@@ -63,6 +47,9 @@ def _unmatched(search: Search) -> Iterator[RemainingCopy]:
     for sample, noun, quality, advice in (
         (search.undecodable, "kept record", "that could not be decoded", f"See `ratchet dlq`. {_BY_POSITION}"),
         (search.mentions, "other kept record", "with the value in the raw bytes", _BY_POSITION),
+        (search.other_case, "other kept record", "whose value differs only in case", _BY_POSITION),
+        (search.before, "kept change event", "with the value in the row before the change", _BY_POSITION),
+        (search.replaced, "other kept record", "with the value in a field that a replaced format read", _BY_POSITION),
         (search.needed_deletions, "kept deletion", "of a row that is not erased", "Erasing one restores that row"),
     ):
         if sample.count:
@@ -70,21 +57,19 @@ def _unmatched(search: Search) -> Iterator[RemainingCopy]:
             yield RemainingCopy("database", location, f"{advice}: {sample.describe(search.line.topics)}")
     excluded = set(search.line.topics.names).difference(search.conditions.topics or search.line.topics.names)
     for topic in sorted(search.skipped_topics | excluded):
-        removal = f"They were not searched. Repeat the erasure with _topic={topic} and one of its columns, or _key."
+        how = "one of its columns, or _key" if topic in search.sources else "_key"
+        removal = f"They were not searched. Repeat the erasure with _topic={topic} and {how}."
         yield RemainingCopy("database", f"the kept records of topic {topic}", removal)
 
 
-def _unsearched(conn: Connection, search: Search, unreplayable: Txids) -> Iterator[RemainingCopy]:
-    name, head, wanted = search.spec.name, search.line.head, search.conditions.txids
-    voided, uncopied = _voided(conn, name), awaiting_copy(conn, search)
-    unsearched, selected = Txids.between(1, head) - search.searched - voided, Txids.between(wanted[0], wanted[-1])
-    unreplayable |= record_erasures.outdated(conn, name, 1, head) - record_erasures.unreplayed(conn, name)
-    by_sink = f"After this erasure is complete, run `ratchet erase {name} SINK COLUMN=VALUE --reason …` for each sink."
+def _unsearched(search: Search, coverage: Coverage) -> Iterator[RemainingCopy]:
+    name, head, voided = search.spec.name, search.line.head, coverage.voided
+    by_sink = f"After the replays, run `ratchet erase {name} SINK COLUMN=VALUE --reason …` for each sink that has any."
     for txids, quality, removal in (
-        (unsearched - selected, "outside the selected txids", "Repeat the erasure without _txid."),
-        ((unsearched & selected) - uncopied, "without kept records", by_sink),
-        (uncopied, "without kept records so far", f"{AFTER_COPY}."),
-        (unreplayable, "which cannot be replayed", by_sink),
+        (coverage.unselected, "outside the selected txids", "Repeat the erasure without _txid."),
+        (coverage.unkept, "without kept records", by_sink),
+        (coverage.uncopied, "without kept records so far", f"{AFTER_COPY}."),
+        (coverage.unreplayable, "which cannot be replayed", by_sink),
     ):
         if txids:
             yield RemainingCopy("sink", f"the rows and dead letters of {spans(txids)}, {quality}", removal)

@@ -14,10 +14,12 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import SCHEMA, chunks, events
 from ratchet.operate.migration.removed_sinks import RemovedSink, removed_sinks
 from ratchet.protocol.committers import DETAIL
+from ratchet.protocol.kept_horizon import first_kept
 from ratchet.sinks import retention
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
+from ratchet.sinks.types import ALL
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.quoting import command_for, shell_word, sql_name
 
@@ -80,7 +82,18 @@ def outside_sinks(
     yield RemainingCopy(
         "logs",
         "error messages in the ledger's history and in Airflow, Spark and PostgreSQL logs",
-        f"Let the logs expire, and remove old history with `ratchet prune {spec.name} --reason …`.",
+        f"Let the logs expire. {_history_removal(conn, spec)}",
+    )
+
+
+def _history_removal(conn: Connection, spec: Pipeline) -> str:
+    prune = f"`ratchet prune {spec.name} --reason …`"
+    if (first := first_kept(conn, spec.name)) is None:
+        return f"Remove old history with {prune}."
+    return (
+        f"The history from transaction {first} on stays while its records are kept, so search ratchet.events for the "
+        f"value. If it is there, shorten keep_records, and run {prune} once the records have expired. private=True "
+        "keeps values out of later messages."
     )
 
 
@@ -122,10 +135,9 @@ def _from_sink(spec: Pipeline, sink: Sink) -> str:
         return f"Remove the rows from sink {sink.derived_from}. A deleted group's key can remain for keep_deltas."
     if isinstance(sink, Kept):
         return f"Run `{erase} COLUMN=VALUE --reason …`."
-    return (
-        "Send a deletion for the key of an Upsert; its earlier values remain for keep_deltas. For an Accumulate or "
-        "a First, replay with a transform that omits the key, which is impossible once the transaction has erased rows."
-    )
+    if ALL in sink.key_columns:
+        return "It has no key, so only a replay changes it."
+    return f"Run `{erase} {' '.join(f'{name}=VALUE' for name in sink.key_names)} --reason …` for each key."
 
 
 def in_destination(conn: Connection, row: DestinationRow, sink: Sink | None, erased: str) -> RemainingCopy:

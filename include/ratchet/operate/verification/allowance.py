@@ -34,7 +34,8 @@ class Allowance:
 
 def allowance_of(conn: Connection, sink: Sink, line: Line, destination: DestinationRow, first: int) -> Allowance:
     """Read the allowance for transactions from `first` on."""
-    sums = erasures.sums_by_txid(conn, line.pipeline, sink.table, first, line.head)
+    # An erased key is deleted from the destinations too.
+    sums = {} if sink.key_columns else erasures.sums_by_txid(conn, line.pipeline, sink.table, first, line.head)
     erased = Counter({txid: rows for txid, (rows, _) in sums.items()})
     if not destination.skips:
         return Allowance(Counter(), erased)

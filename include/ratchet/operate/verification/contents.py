@@ -46,7 +46,7 @@ class Contents:
         self._readable = tuple(column for column in sink.declared if not reader.is_lossy(column))
         self._all_columns = RowLayout((*self._readable, *sink.sent))
         self._layouts: dict[int, RowLayout] = {}
-        self._expected, self._erasures = Counter[int](), self._read_erasures()
+        self._expected, self._erasures = Counter[int](), {} if sink.key_columns else self._read_erasures()
         self._uncertain: set[int] = set()
         """Transactions whose checksum may differ for a reason that the ledger has no checksum of."""
         self._undeclared: set[str] = set()

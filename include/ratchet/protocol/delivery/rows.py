@@ -56,6 +56,8 @@ def next_change(
         if line is not None and at.step < line.step:
             raise _missing_commit(target, at.step, line)
         return None
+    if step.erased_from and not sink.key_columns:
+        return Mark(step.step, step.token), _no_rows(conn, step, sink)
     if step.txid <= line.pruned and not sink.key_columns:
         raise _undeliverable(target, step, "was pruned")
     if sink.is_direct:
@@ -110,6 +112,13 @@ def _votes_for(conn: Connection, row: Transaction, sink: Sink) -> list[Voted]:
 def _without_skipped(change: Change, skips: Sequence[Skip]) -> Change:
     ids = tuple(skip.row for skip in skips if row_ids.txid_of(skip.row) == change.txid)
     return replace(change, skipped=ids, rows=change.rows - change.count(ids)) if ids else change
+
+
+def _no_rows(conn: Connection, step: StepRow, sink: Sink) -> Change | Staged:
+    """Return a change that only moves the marker."""
+    if sink.is_direct:
+        return Staged(step.txid, step.revision, (), 0, False)
+    return Change(driver_of(conn), sink.home, step.txid, _fields(conn, step, sink), step.revision, False, 0, ())
 
 
 def _change(conn: Connection, step: StepRow, sink: Sink, destination: Destination) -> Change:
@@ -169,6 +178,7 @@ def _puts(conn: Connection, target: DestinationRow, sink: Sink, line: Line, afte
             row_ids.identity_of(skip.row) for skip in target.skips if not row_ids.txid_of(skip.row)
         ),
         missed=outdated if sink.derived_from else outdated & revised,
+        has_erasures=steps.has_erasures(conn, target.pipeline, after, last.step),
         all_keys=bool(sink.derived_from and gaps),
         writers=writers,
         pipeline=target.pipeline,
@@ -208,6 +218,7 @@ def _keyed_commits(conn: Connection, pipeline: str, sink: Sink, after: int, last
         n.pipeline == pipeline,
         n.step > after,
         n.step <= last,
+        n.erased_from.is_(None),
         t.txid.is_(None) | t.applied.has_key(sink.name),
     )
     commits: list[_KeyedCommit] = []
@@ -225,7 +236,11 @@ def _check_deltas(
 ) -> None:
     """Raise StageMismatch unless the deltas have the voted number of rows. A missing key would never be updated."""
     actual = delta.count_rows(conn, sink, txids, writers)
-    if actual != rows:
+    if actual == rows:
+        return
+    # The keys of erased rows are in the key log.
+    erased = erasures.sums_by_txid(conn, target.pipeline, sink.table, min(txids), max(txids))
+    if not 0 < rows - actual <= sum(erased[txid][0] for txid in txids if txid in erased):
         raise StageMismatch(
             f"{target.pipeline}: {target.destination}: {'.'.join(sink.home)} has {counted(actual, 'row')} for the "
             f"undelivered transactions, but the ledger records {rows:,} (see `ratchet verify`); nothing was sent. Run "

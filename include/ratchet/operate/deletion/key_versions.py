@@ -1,0 +1,112 @@
+"""The versions of the keys that an erasure touches in an Upsert or a First."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import groupby
+from typing import NamedTuple
+
+import sqlalchemy as sa
+from sqlalchemy import ColumnElement, Connection, Text, cast, func, select
+from sqlalchemy.dialects.postgresql import ARRAY
+
+from ratchet.ledger import record_erasures
+from ratchet.ledger.requests import among
+from ratchet.operate.deletion.record_keys import TextRows, Versioned, version_columns
+from ratchet.operate.deletion.record_search import Location
+from ratchet.protocol.applied import voted_of
+from ratchet.protocol.remaining_rows import LOCATION, at_locations
+from ratchet.sinks.keys import same_keys
+from ratchet.sinks.planning import lookup, opaque
+from ratchet.sinks.types import DELETED, sql_type
+from ratchet.sinks.upsert import Upsert
+
+Key = tuple[str | None, ...]
+"""The values of a sink's key, as text."""
+
+
+class Version(NamedTuple):
+    at: Location
+    is_deletion: bool
+    has_value: bool
+    """The stored row has the values of the erasure's conditions."""
+    is_stored: bool
+    is_recomputed: bool
+
+
+def read(
+    conn: Connection,
+    sink: Versioned,
+    head: int,
+    locations: Collection[Location],
+    has_value: ColumnElement[bool],
+    recomputed: TextRows,
+) -> Iterator[tuple[Key, list[Version]]]:
+    """Yield the keys of these records and rows, each with its versions. The winner is the first."""
+    deltas, keys, columns = sink.delta, sink.key_names, version_columns(sink)
+    arrays = {c: func.unnest(cast(recomputed[c.name], ARRAY(Text))) for c in columns}
+    computed = select(*(cast(values, sql_type(c.type)).label(c.name) for c, values in arrays.items())).cte("computed")
+    touched = sa.union(
+        select(*deltas.c[*keys]).where(has_value, deltas.c._txid <= head),
+        select(*at_locations(select(*deltas.c[*keys, *LOCATION]), locations).subquery().c[*keys]),
+        select(*computed.c[*keys]),
+    ).cte("touched")
+    stored = select(
+        *(deltas.c.get(each.name, sa.false()).label(each.name) for each in columns),
+        func.coalesce(has_value, False).label("_has_value"),
+        sa.true().label("_is_stored"),
+    ).where(opaque(deltas.c._txid) <= head)
+    searches = (stored.where(same_key) for same_key in same_keys(deltas, touched, keys))
+    both = sa.union_all(lookup(touched, *searches), select(computed, sa.false(), sa.false())).subquery("both")
+    identity = both.c[*keys, *LOCATION, "_n"]
+    # A stored row takes precedence over its recomputation.
+    number = func.row_number().over(partition_by=[*identity], order_by=both.c._is_stored.desc())
+    is_recomputed = func.bool_or(~both.c._is_stored).over(partition_by=[*identity])
+    rows = select(both, number.label("_number"), is_recomputed.label("_is_recomputed")).subquery("versions")
+    flags = rows.c[DELETED.name, "_has_value", "_is_stored", "_is_recomputed"]
+    query = select(*rows.c[LOCATION], *flags, *(cast(each, Text).label(None) for each in rows.c[*keys]))
+    query = query.where(rows.c._number == 1).order_by(*rows.c[*keys], *sink.precedence(rows))
+    result = map(list, conn.execute(query, execution_options={"yield_per": 10_000}))
+    for key, versions in groupby(result, key=lambda row: tuple(row[7:])):
+        yield key, [Version(Location(*row[:3]), *row[3:7]) for row in versions]
+
+
+def needed_deletions(versions: Sequence[Version], is_erased: Callable[[Location], bool]) -> Iterator[Location]:
+    """Yield the erased deletions that hide, or may hide, a row that stays."""
+    hides_survivor = hides_row = False
+    for version in reversed(versions):
+        hides_row |= not version.is_deletion
+        if not is_erased(version.at):
+            # A deletion that is not stored may be a dead letter.
+            hides_survivor = not version.is_deletion or (hides_survivor and not version.is_stored)
+        elif version.is_deletion and (hides_survivor or not (hides_row or version.is_recomputed)):
+            yield version.at
+
+
+def deleted_rows(versions: Sequence[Version], is_erased: Callable[[Location], bool]) -> Iterator[Location]:
+    """Yield the erased rows that an erased deletion hides."""
+    is_hidden = False
+    for version in (each for each in versions if is_erased(each.at)):
+        is_hidden |= version.is_deletion
+        if is_hidden and version.is_stored and not version.is_deletion:
+            yield version.at
+
+
+def mask(conn: Connection, pipeline: str, sink: Upsert, locations: Collection[Location]) -> None:
+    """Turn the hidden rows of erased records into deletions, so that no order of their replays can show them again.
+
+    The table does not change. The caller holds the rows lock, and has recorded the erasure.
+    """
+    deltas, table = sink.delta, sink.target
+    marker = {DELETED.name: True, **{each.name: sa.null() for each in sink.fields if each.name != sink.order}}
+    is_same_record = sa.tuple_(*table.c[LOCATION]) == sa.tuple_(*deltas.c[LOCATION])
+    is_hidden = [~sa.exists().where(same, is_same_record) for same in same_keys(table, deltas, sink.key_names)]
+    for txid, of_txid in groupby(sorted(locations), key=lambda at: at.txid):
+        if (committed := voted_of(conn, pipeline, sink, txid)) is None:
+            continue
+        before = sink.current_fingerprint(conn, committed)
+        for partition, records in groupby(of_txid, key=lambda at: at.partition):
+            is_erased = deltas.c._partition == partition, among(deltas.c._offset, [at.offset for at in records])
+            conn.execute(deltas.update().where(deltas.c._txid == txid, *is_erased, *is_hidden).values(marker))
+        difference = before - sink.current_fingerprint(conn, committed)
+        record_erasures.record_masked(conn, pipeline, txid, ".".join(sink.table), committed.revision, difference)

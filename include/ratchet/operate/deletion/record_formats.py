@@ -1,0 +1,109 @@
+"""Chooses the declarations with which an erasure reads a transaction's kept records."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from itertools import product
+
+from sqlalchemy import Connection, func, select
+
+from ratchet.errors import SettingsError
+from ratchet.formats.debezium import Debezium
+from ratchet.formats.mapping import FormatMapping, Relation
+from ratchet.ledger.baseline import Commit
+from ratchet.ledger.rows import Line
+from ratchet.ledger.schema import transactions
+from ratchet.operate.deletion.record_conditions import Conditions
+from ratchet.operate.deletion.record_matcher import Reading
+from ratchet.protocol import code_versions
+from ratchet.protocol.applied import are_applied
+from ratchet.spec.columns import FieldPath
+from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.source import Topic
+
+
+@dataclass
+class Readings:
+    """The ways to read one topic's records. Only the matches of `certain` are erased."""
+
+    certain: list[Reading]
+    """The current format, followed by those of the transaction's visible result."""
+    before: list[Reading]
+    """The row before a change event."""
+    unmapped: list[Reading] = field(default_factory=list[Reading])
+    """The removed fields of the visible result, which may be earlier names of the conditions' fields."""
+    replaced: list[Reading] = field(default_factory=list[Reading])
+    """The formats whose results a replay has replaced, perhaps because they read the wrong field."""
+
+
+def branch_of(spec: Pipeline, topic: str) -> Pipeline | None:
+    """Return the part of the spec that loads a topic, or None if it has no route."""
+    return next((each for each in spec.branches if not spec.routes or each.source.title == topic), None)
+
+
+def sources_of(conn: Connection, spec: Pipeline, line: Line, connections: Collection[str]) -> dict[str, Topic]:
+    """Return each topic's declaration. For a removed route, that is the last one that was committed."""
+    sources = {name: branch.source for name in line.topics.names if (branch := branch_of(spec, name))}
+    if removed := [name for name in line.topics.names if name not in sources]:
+        for commit, name in product(_commits(conn, spec.name, 1, line.head), removed):
+            if source := commit.source(name, spec.routes[0].source.model_copy(update={"name": name}), connections):
+                sources.setdefault(name, source)
+    return sources
+
+
+def readings_of(
+    conn: Connection,
+    spec: Pipeline,
+    txid: int,
+    topic: str,
+    source: Topic,
+    conditions: Conditions,
+    connections: Collection[str],
+) -> Readings:
+    result = Readings(_reading(source, conditions), _before_change(source, conditions))
+    baseline, branch = code_versions.baseline(conn, spec, txid, 0), branch_of(spec, topic)
+    visible, sinks = baseline.commits if baseline else (), [sink.name for sink in branch.sinks] if branch else []
+    seen = [(source.value, source.key)]
+    for number, commit in enumerate((*reversed(visible), *_commits(conn, spec.name, txid, txid))):
+        earlier = commit.source(topic, source, connections)
+        if earlier is None or (earlier.value, earlier.key) in seen:
+            continue
+        seen.append((earlier.value, earlier.key))
+        mapping = FormatMapping(earlier, source, commit.renames(sinks), has_transform=bool(branch and branch.transform))
+        for links in product(*map(mapping.links_to, conditions.fields)):
+            is_known = all(link.relation is not Relation.UNKNOWN for link in links)
+            readings = result.replaced if number >= len(visible) else result.certain if is_known else result.unmapped
+            fields = {link.old.name: conditions.fields[link.new.name] for link in links}
+            readings += _reading(earlier, replace(conditions, fields=fields))
+    return result
+
+
+def _commits(conn: Connection, pipeline: str, first: int, last: int) -> Iterator[Commit]:
+    """Yield the formats of each code version that has committed these transactions, newest first."""
+    c = transactions.c
+    query = select(c.code_hash).where(*are_applied(pipeline, first, last)).group_by(c.code_hash)
+    hashes: Sequence[str] = conn.scalars(query.order_by(func.max(c.committed_at).desc())).all()
+    versions = code_versions.load(conn, pipeline, hashes)
+    return (Commit(versions.get(each), {}, 0) for each in hashes)
+
+
+def _reading(source: Topic, conditions: Conditions) -> list[Reading]:
+    # The value may not fit an earlier type of its column.
+    with suppress(SettingsError):
+        if values := conditions.values_in(source.columns):
+            return [Reading(source, values)]
+    return []
+
+
+def _before_change(source: Topic, conditions: Conditions) -> list[Reading]:
+    value, names = source.value, {path.partition(".")[0] for path in conditions.fields}
+    if not isinstance(value, Debezium) or not (changing := [each for each in value.changing if each.name in names]):
+        return []
+    envelope = list(value.enveloping)
+    for column in changing:
+        origin, *earlier = (FieldPath(("before", *at.names)) for at in column.sources if isinstance(at, FieldPath))
+        envelope.append(replace(column, origin=origin, earlier=tuple(earlier), nullable=True))
+    value = value.model_copy(update={"columns": "", "document": None, "envelope": ", ".join(map(str, envelope))})
+    return _reading(source.model_copy(update={"value": value}), conditions)

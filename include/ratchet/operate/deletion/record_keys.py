@@ -1,0 +1,126 @@
+"""Computes the sink keys of kept records. A delta lacks the rows that its own transaction has superseded."""
+
+# PyArrow has no type annotations.
+# pyright: reportUnknownMemberType=false, reportUnknownParameterType=false, reportUnknownLambdaType=false
+# pyright: reportUnknownArgumentType=false, reportUnknownVariableType=false
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+import numpy as np
+import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]
+import pyarrow.compute as pc
+from sqlalchemy import Connection
+
+from ratchet.errors import RatchetError
+from ratchet.ledger import kept
+from ratchet.ledger.record_erasures import Position
+from ratchet.ledger.transactions import read_transaction
+from ratchet.operate.deletion.record_conditions import sql_text
+from ratchet.operate.deletion.record_formats import branch_of
+from ratchet.operate.deletion.record_matcher import mask_of
+from ratchet.operate.deletion.record_search import Search
+from ratchet.operate.replays.schemas import endpoints_for
+from ratchet.sinks.first import First
+from ratchet.sinks.forms import normalize
+from ratchet.sinks.types import DELETED, POSITION, TXID
+from ratchet.sinks.upsert import Upsert
+from ratchet.source.kept import reader
+from ratchet.spark.intake import Intake
+from ratchet.spark.servers import Servers
+from ratchet.spec.columns import Column
+from ratchet.spec.pipeline import Pipeline
+from ratchet.transforms.kinds import spark_reason
+from ratchet.transforms.tables import TableTransform, records
+from ratchet.values.arrow import arrow_type
+
+Versioned = First | Upsert
+"""A sink in which one of a key's rows hides the others."""
+TextRows = dict[str, list[str | None]]
+"""Rows by column, as text."""
+_MAX_ROWS = 1_000
+"""Of a batch with more rows of other records, only each key's winning row and winning deletion are returned."""
+
+
+def version_columns(sink: Versioned) -> list[Column]:
+    """Return the columns that identify and order the versions of a key."""
+    order = [each for each in sink.fields if isinstance(sink, Upsert) and each.name == sink.order]
+    return [*sink.key_columns, *order, *POSITION, TXID, DELETED]
+
+
+def recompute(conn: Connection, search: Search, sinks: Sequence[Versioned]) -> dict[str, TextRows]:
+    """Return the `version_columns` of the matches, and of the records in their transactions that may share a key."""
+    tables = {sink.name: list[pa.Table]() for sink in sinks}
+    for sink, rows in _rows(conn, search, sinks, matching=True):
+        tables[sink.name].append(rows)
+    matches = {name: pa.concat_tables(parts) for name, parts in tables.items() if parts}
+    for sink, rows in _rows(conn, search, [each for each in sinks if each.name in matches], matching=False):
+        for name in sink.key_names:
+            rows = rows.filter(pc.is_in(rows[name], matches[sink.name][name].unique()))
+        tables[sink.name].append(rows if len(rows) <= _MAX_ROWS else _winners(sink, rows))
+    return {
+        sink.name: {
+            column.name: [sql_text(value) for part in tables[sink.name] for value in part[column.name].to_pylist()]
+            for column in version_columns(sink)
+        }
+        for sink in sinks
+    }
+
+
+def _rows(
+    conn: Connection, search: Search, sinks: Sequence[Versioned], *, matching: bool
+) -> Iterator[tuple[Versioned, pa.Table]]:
+    spec, topics = search.spec, search.line.topics
+    for txid, positions in search.by_txid().items() if sinks else ():
+        servers = Servers({}, endpoints_for(conn, spec, txid, search.endpoints))
+        intake = replace(Intake.of(spec, topics, servers, None), was_committed=True)
+        txn_time = read_transaction(conn, spec.name, txid).txn_time
+        for opened in intake.decode(_records(conn, spec.name, txid, positions, matching=matching)):
+            if len(opened.rows) and (branch := branch_of(spec, topics.name(opened.rows["_partition"][0].as_py()))):
+                outputs = _transform(branch, search, records(opened.rows, txn_time))
+                for sink in (each for each in sinks if each.name in outputs):
+                    if (rows := _versions(sink, outputs[sink.name], txid)) is not None:
+                        yield sink, rows
+
+
+def _records(
+    conn: Connection, pipeline: str, txid: int, positions: Sequence[Position], *, matching: bool
+) -> Iterator[pa.RecordBatch]:
+    manifest, (partitions, offsets) = kept.manifest(conn, pipeline, txid), np.array(positions, np.int64).T
+    for entry, chunk in reader.chunks(conn, manifest) if manifest else ():
+        mask = np.isin(chunk["_offset"].to_numpy(), offsets[partitions == entry.partition], invert=not matching)
+        if mask.any():
+            yield chunk.filter(pa.array(mask))
+
+
+def _transform(branch: Pipeline, search: Search, rows: pa.Table) -> Mapping[str, pa.Table]:
+    """Run the transform if this process can. Otherwise assume that it passes the keys through."""
+    with suppress(RatchetError):
+        if not spark_reason(branch):
+            return TableTransform(branch, search.endpoints)(rows)
+    return {sink.name: rows for sink in branch.sinks}
+
+
+def _versions(sink: Versioned, rows: pa.Table, txid: int) -> pa.Table | None:
+    columns, values = version_columns(sink), dict(zip(rows.column_names, rows.columns, strict=True))
+    if not set(sink.key_names) <= values.keys():
+        return None
+    values = {DELETED.name: pa.repeat(False, len(rows)), **values, TXID.name: pa.repeat(txid, len(rows))}
+    try:
+        rows = pa.table({c.name: values.get(c.name, pa.nulls(len(rows))).cast(arrow_type(c.type)) for c in columns})
+    except pa.ArrowException:
+        return None
+    for name in (each.name for each in rows.schema if pa.types.is_string(each.type)):
+        # PostgreSQL cannot hold such a row.
+        rows = rows.filter(pa.array(~mask_of(pc.match_substring(rows[name].combine_chunks(), "\0"))))
+    return normalize(rows, columns, private=True)[0]
+
+
+def _winners(sink: Versioned, rows: pa.Table) -> pa.Table:
+    direction = "descending" if isinstance(sink, Upsert) else "ascending"
+    rows = rows.sort_by([(name, direction) for name in rows.column_names if name not in sink.key_names])
+    groups = rows.append_column("_rank", pa.array(np.arange(len(rows)))).group_by([*sink.key_names, DELETED.name])
+    return rows.take(groups.aggregate([("_rank", "min")])["_rank_min"])

@@ -1,0 +1,156 @@
+"""Describes where an erasure of kept records falls short, with the commands that finish it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from ratchet.ledger.work import counted
+from ratchet.operate.deletion.coverage import Coverage
+from ratchet.operate.deletion.key_erasure import NULL
+from ratchet.operate.deletion.record_formats import branch_of
+from ratchet.operate.deletion.record_search import Location, Search
+from ratchet.operate.deletion.remaining_copies import RemainingCopy, kept_records_name
+from ratchet.operate.deletion.sink_check import Findings, Row, count_rows
+from ratchet.sinks.port import Sink
+from ratchet.spec.quoting import command_for
+from ratchet.spec.source import DeclaredFormat
+from ratchet.values.spans import spans
+
+_EXAMPLES = 5
+_PLACEHOLDER = "VALUE"
+
+
+@dataclass(frozen=True)
+class Shortfalls:
+    """Messages quote no erased value, and no key of a private pipeline."""
+
+    search: Search
+    coverage: Coverage
+    findings: Sequence[Findings]
+
+    def problems(self) -> Iterator[str]:
+        """Yield the reasons why the erasure is incomplete."""
+        obstacles, unmapped = self.coverage.obstacles, self.search.unmapped
+        for cause in dict.fromkeys(obstacles.values()):
+            txids = spans(txid for txid in obstacles if obstacles[txid] is cause)
+            yield f"the sinks keep the rows of {txids}, which cannot be replayed because {cause.value}"
+        if uncopied := self.coverage.uncopied:
+            yield f"the records of {spans(uncopied)} were not searched, and their copy from Kafka will be kept"
+        if unmapped.count:
+            yield (
+                f"{counted(unmapped.count, 'kept record has', 'kept records have')} the value in a field that the "
+                "format no longer reads. If that field was renamed, erase by position: "
+                f"{self._commands(map(self._by_position, unmapped.first))}"
+            )
+        for each in self.findings:
+            yield from self._remaining(each)
+            if each.shared and self._may_be_own(each):
+                yield self._shared(each)
+
+    def warnings(self) -> Iterator[str]:
+        search, conditions = self.search, self.search.conditions
+        yield from (self._shared(each) for each in self.findings if each.shared and not self._may_be_own(each))
+        if unchecked := ", ".join(each.sink.name for each in self.findings if each.is_unchecked):
+            yield (
+                f"no replay reaches {spans(self.coverage.unreachable)}, and these conditions cannot search "
+                f"{unchecked}. Check those rows yourself"
+            )
+        if doubtful := sum(each.count for each in (search.other_case, search.before, search.replaced)):
+            yield f"{counted(doubtful, 'other kept record')} may be the customer's; see the remaining copies"
+        for topic in search.line.topics.names:
+            source, is_selected = search.sources.get(topic), topic in (conditions.topics or [topic])
+            is_searched = is_selected and topic not in search.skipped_topics
+            if self.coverage.to_queue and not is_searched and not branch_of(search.spec, topic):
+                yield (
+                    f"topic {topic} was not searched and has no route, so the replays turn its records into dead "
+                    f"letters. Erase the customer with _topic={topic} too"
+                )
+            if (
+                conditions.key
+                and not search.matches
+                and is_selected
+                and source
+                and isinstance(source.key, DeclaredFormat)
+            ):
+                columns = " ".join(f"{column.name}={_PLACEHOLDER}" for column in source.key_columns)
+                yield f"the keys of topic {topic} are structured, and _key compares raw bytes. Use {columns} instead"
+
+    def hidden_versions(self) -> Iterator[RemainingCopy]:
+        for each in (each for each in self.findings if each.hidden):
+            location = f"superseded versions of {counted(len(each.hidden), 'key')} in the deltas of {each.sink.name}"
+            commands = self._commands(self._from_sink(each, row) for row in each.hidden)
+            yield RemainingCopy("database", location, f"To remove them now, erase the whole key: {commands}")
+
+    def _remaining(self, findings: Findings) -> Iterator[str]:
+        name, unreachable = findings.sink.name, self.coverage.unreachable
+        if rows := [row for row in findings.remaining if row.txid in unreachable]:
+            commands = self._commands(self._from_sink(findings, row) for row in rows)
+            run = "When the replays have committed, run" if self.coverage.replayed else "Run"
+            reverts = f"; {counted(findings.reverted, 'row')} will revert" if findings.reverted else ""
+            yield f"{name} keeps {_count(rows)}, which no replay reaches{reverts}. {run} {commands}"
+        if rows := [row for row in findings.remaining if row.txid not in unreachable]:
+            locations = [row.reference for row in rows if isinstance(row.reference, Location)]
+            how = f": {self._commands(map(self._by_position, locations))}" if locations else " by other conditions"
+            caution = " (erasing a kept deletion restores its row)" if self.search.needed_deletions.count else ""
+            yield (
+                f"{name} keeps {_count(rows)}, whose kept records are not erased. Replay them if the rows are "
+                f"outdated, or erase those records{caution}{how}"
+            )
+
+    def _may_be_own(self, findings: Findings) -> bool:
+        """Whether the other versions count as the customer's. A key such as a country is shared by design."""
+        source = self.search.spec.source_of(findings.sink.name)
+        is_kafka_key = set(findings.sink.key_names) == {column.name for column in source.key_columns}
+        return self.search.conditions.offset is None and (is_kafka_key or findings.reverted > 0)
+
+    def _shared(self, findings: Findings) -> str:
+        return (
+            f"in {findings.sink.name}, {counted(len(findings.shared), 'key keeps', 'keys keep')} versions that do not "
+            f"match, and {counted(findings.reverted, 'row')} will revert. Unless they are another "
+            f"person's, erase them too: {self._commands(self._whole_key(findings, row) for row in findings.shared)}"
+        )
+
+    def _whole_key(self, findings: Findings, row: Row) -> str:
+        spec, sink = self.search.spec, findings.sink
+        if row.txid in self.coverage.unreachable or not isinstance(row.reference, Location):
+            return self._from_sink(findings, row)
+        topic = self.search.line.topics.name(row.reference.partition)
+        branch = branch_of(spec, topic)
+        # A transform may have computed the key.
+        if not branch or (branch.transform and not sink.needs_key) or not all(row.key) or spec.private:
+            return self._by_position(row.reference)
+        route = [f"_topic={topic}"] if spec.routes else []
+        return command_for("erase", spec.name, kept_records_name(spec), *self._key(sink, row), *route)
+
+    def _from_sink(self, findings: Findings, row: Row) -> str:
+        sink, columns = findings.sink, findings.columns
+        if row.key or not isinstance(row.reference, Location):
+            arguments = self._key(sink, row)
+        elif columns and not any("." in name for name in columns):
+            arguments = [f"{name}={_PLACEHOLDER}" for name in columns]
+        else:
+            arguments = row.reference.describe(self.search.line.topics).split()
+        return command_for("erase", self.search.spec.name, sink.name, *arguments)
+
+    def _by_position(self, at: Location) -> str:
+        spec = self.search.spec
+        return command_for("erase", spec.name, kept_records_name(spec), *at.describe(self.search.line.topics).split())
+
+    def _key(self, sink: Sink, row: Row) -> list[str]:
+        conditions, arguments = self.search.conditions, list[str]()
+        for name, value in zip(sink.key_names, row.key, strict=True):
+            text = NULL if value is None else value
+            is_withheld = self.search.spec.private or text.encode().lower() in map(bytes.lower, conditions.texts)
+            arguments.append(f"{name}={_PLACEHOLDER if is_withheld else text}")
+        return arguments
+
+    @staticmethod
+    def _commands(commands: Iterable[str]) -> str:
+        distinct = list(dict.fromkeys(commands))
+        more = f", and {len(distinct) - _EXAMPLES:,} more" if len(distinct) > _EXAMPLES else ""
+        return ", ".join(f"`{each}`" for each in distinct[:_EXAMPLES]) + more
+
+
+def _count(rows: Sequence[Row]) -> str:
+    return f"{counted(count_rows(rows), 'row')} of the customer from {spans(row.txid for row in rows)}"

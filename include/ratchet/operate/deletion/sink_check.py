@@ -1,0 +1,205 @@
+"""Predicts what each sink has of a customer once the replays of an erasure have committed."""
+
+# PyArrow has no type annotations.
+# pyright: reportUnknownMemberType=false, reportUnknownParameterType=false, reportUnknownLambdaType=false
+# pyright: reportUnknownArgumentType=false, reportUnknownVariableType=false
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
+
+import sqlalchemy as sa
+from sqlalchemy import ColumnElement, Connection, Table, Text, cast, func, select
+
+from ratchet.errors import SettingsError
+from ratchet.ledger import record_erasures
+from ratchet.operate.deletion import key_versions, record_keys
+from ratchet.operate.deletion.coverage import Coverage
+from ratchet.operate.deletion.key_versions import Key, Version
+from ratchet.operate.deletion.record_conditions import sql_text
+from ratchet.operate.deletion.record_keys import Versioned
+from ratchet.operate.deletion.record_search import Location, Search
+from ratchet.operate.snapshot.versions import summaries
+from ratchet.protocol.applied import voted_of
+from ratchet.protocol.remaining_rows import LOCATION, at_locations, existing
+from ratchet.sinks import comparison
+from ratchet.sinks.append_only import Kept
+from ratchet.sinks.keyed import Keyed
+from ratchet.sinks.keys import key_hash
+from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.port import Sink
+from ratchet.spec.pipeline import DEAD_LETTERS
+from ratchet.values.txids import Txids
+
+
+@dataclass(frozen=True)
+class Row:
+    """A row that an erasure leaves. A total has the hash of its key in place of a location."""
+
+    txid: int
+    reference: Location | tuple[int]
+    key: Key = ()
+
+
+@dataclass
+class Findings:
+    """The result for one sink."""
+
+    sink: Sink
+    columns: tuple[str, ...]
+    """The columns in which the values were searched."""
+    is_unchecked: bool
+    """The sink may have rows of the customer that could not be searched."""
+    remaining: list[Row] = field(default_factory=list[Row])
+    """The customer's visible rows."""
+    hidden: list[Row] = field(default_factory=list[Row])
+    """A superseded version of each key that keeps some of the customer's."""
+    shared: list[Row] = field(default_factory=list[Row])
+    """A version of each key that has both matching and other records."""
+    reverted: int = 0
+    """The number of keys that will show another version in place of an erased one."""
+    deleted: set[Location] = field(default_factory=set[Location])
+    """The erased rows that only erased deletions hide."""
+
+
+class SinkCheck:
+    """Reads the sinks in one snapshot."""
+
+    def __init__(self, conn: Connection, search: Search, coverage: Coverage):
+        self._conn, self._search, self._spec, self._coverage = conn, search, search.spec, coverage
+        self._selected = set(search.matches)
+        self._earlier = {Location(*each) for each in record_erasures.unreplayed_records(conn, search.spec.name)}
+        self._versioned = [sink for sink in sinks_of(search.spec) if isinstance(sink, Versioned)]
+        self._recomputed = record_keys.recompute(conn, search, self._versioned)
+
+    def keep_needed_deletions(self) -> None:
+        """Remove the deletions from the matches without which an Upsert would show a row that is not erased."""
+        # A record that stays can have rows that other deletions must hide.
+        while self._search.conditions.offset is None and (needed := self._search.matches & set(self._needed())):
+            self._search.keep(needed)
+
+    def findings(self, coverage: Coverage) -> list[Findings]:
+        """Check every sink, given the coverage of the final matches."""
+        self._coverage = coverage
+        stale = Txids.of(summaries(self._conn, self._spec, list(coverage.replayed), only_stale=True))
+        # Other code gives the rows new values.
+        ignored = stale | coverage.uncopied | coverage.unselected
+        return [self._check(sink, ignored) for sink in sinks_of(self._spec)]
+
+    def cleared_columns(self) -> dict[str, list[int]]:
+        """Return the removed columns in which the replays would clear values of other records, with their txids."""
+        conn, name, result = self._conn, self._spec.name, dict[str, list[int]]()
+        for sink in (each for each in sinks_of(self._spec) if isinstance(each, Kept) and each.name != DEAD_LETTERS):
+            for txid in self._coverage.to_queue:
+                for column, count in comparison.cleared_values(
+                    conn, name, sink, voted_of(conn, name, sink, txid)
+                ).items():
+                    rows = sink.rows_of(name, txid).with_only_columns(*sink.rows_table.c[LOCATION])
+                    erased = [at for at in (*self._search.matches, *self._earlier) if at.txid == txid]
+                    own = at_locations(rows.where(sa.column(column).is_not(None)), erased).subquery()
+                    if count > conn.execute(select(func.count()).select_from(own)).scalar_one():
+                        result.setdefault(f"{sink.name}.{column}", []).append(txid)
+        return result
+
+    def _needed(self) -> Iterator[Location]:
+        for sink in (each for each in self._versioned if each.takes_deletions and self._search.matches):
+            for _, versions in self._versions(sink, sa.false()):
+                yield from key_versions.needed_deletions(versions, self._is_erased)
+
+    def _is_erased(self, at: Location) -> bool:
+        return (at in self._search.matches or at in self._earlier) and at.txid in self._coverage.replayed
+
+    def _versions(self, sink: Versioned, has_value: ColumnElement[bool]) -> Iterator[tuple[Key, list[Version]]]:
+        head, locations = self._search.line.head, self._selected | self._earlier
+        return key_versions.read(self._conn, sink, head, locations, has_value, self._recomputed[sink.name])
+
+    def _check(self, sink: Sink, ignored: Txids) -> Findings:
+        is_relevant = self._is_relevant(sink)
+        values = self._values(sink) if is_relevant and not sink.is_direct else {}
+        result = Findings(sink, tuple(values), is_relevant and not values and bool(self._coverage.unreachable))
+        if isinstance(sink, Versioned):
+            for key, versions in self._versions(sink, _has_values(sink.delta, values)):
+                self._check_key(result, key, versions, ignored)
+        elif isinstance(sink, Keyed):
+            result.remaining = self._totals(sink, values, ignored | self._coverage.replayed)
+        elif isinstance(sink, Kept):
+            result.remaining = self._rows(sink, values, ignored)
+        return result
+
+    def _is_relevant(self, sink: Sink) -> bool:
+        """Whether the conditions can describe rows of this sink that the search of the records has not found."""
+        conditions, source = self._search.conditions, self._spec.source_of(sink.name)
+        if sink.name == DEAD_LETTERS or conditions.partition is not None:
+            return False
+        topics = [source.title] if self._spec.routes else self._search.line.topics.names
+        return set(topics) <= set(conditions.topics or topics) and conditions.values_in(source.columns) is not None
+
+    def _values(self, sink: Sink) -> dict[str, str | None]:
+        """Return the conditions as values of the sink's columns, or nothing if it lacks one."""
+        conditions, key = self._search.conditions, self._spec.source_of(sink.name).key_columns
+        if conditions.key is not None:
+            if len(key) != 1:
+                return {}
+            fields = {key[0].name: conditions.key.decode(errors="surrogateescape"), **conditions.fields}
+            conditions = replace(conditions, fields=fields)
+        try:
+            values = conditions.values_in(sink.declared if sink.has_positions else sink.key_columns) or {}
+        except SettingsError:
+            return {}
+        return {path: sql_text(value.as_py()) for path, value in values.items()}
+
+    def _rows(self, sink: Kept, values: dict[str, str | None], ignored: Txids) -> list[Row]:
+        table, name = sink.rows_table, self._spec.name
+        query = select(*table.c[LOCATION]).where(table.c._txid <= self._search.line.head, *sink.mine(table, name))
+        rows = {Location(*row) for row in self._conn.execute(query.where(_has_values(table, values)))}
+        rows = {at for at in rows if at.txid not in ignored and not self._is_erased(at)}
+        if staying := [at for at in self._selected | self._earlier if at.txid in self._coverage.unreplayable]:
+            rows.update(Location(*row) for row in existing(self._conn, name, sink, staying))
+        return [Row(at.txid, at) for at in sorted(rows)]
+
+    def _totals(self, sink: Keyed, values: dict[str, str | None], ignored: Txids) -> list[Row]:
+        deltas, keys = sink.delta, sink.key_names
+        query = select(deltas.c._txid, key_hash(deltas, keys), *(cast(each, Text) for each in deltas.c[*keys]))
+        query = query.where(deltas.c._txid <= self._search.line.head, _has_values(deltas, values))
+        rows = map(list, self._conn.execute(query.order_by(deltas.c._txid)))
+        return [Row(txid, (hashed,), tuple(key)) for txid, hashed, *key in rows if txid not in ignored]
+
+    def _check_key(self, result: Findings, key: Key, versions: Sequence[Version], ignored: Txids) -> None:
+        result.deleted.update(key_versions.deleted_rows(versions, self._is_erased))
+        staying = [each for each in versions if not self._is_erased(each.at)]
+        winner = next((each for each in staying if each.is_stored or each.at.txid in self._coverage.replayed), None)
+        own, others = list[Version](), list[Version]()
+        for each in (each for each in staying if not each.is_deletion):
+            if (
+                each.at in self._selected
+                or each.at in self._earlier
+                or (each.has_value and each.at.txid not in ignored)
+            ):
+                own.append(each)
+            elif not each.has_value:
+                others.append(each)
+        markers = (each for each in staying if each.has_value and each.at.txid in self._coverage.unreachable)
+        if winner and winner in own:
+            result.remaining.append(Row(winner.at.txid, winner.at, key))
+        elif stored := next((each for each in (*own, *markers) if each.is_stored), None):
+            result.hidden.append(Row(stored.at.txid, stored.at, key))
+        if others and any(each.at in self._selected for each in versions):
+            result.shared.append(Row(others[0].at.txid, others[0].at, key))
+        visible = next((each for each in versions if each.is_stored), None)
+        if winner and visible and not winner.is_deletion:
+            result.reverted += visible.at in self._selected and self._is_erased(visible.at)
+
+
+def count_rows(rows: Sequence[Row]) -> int:
+    """Count each key once."""
+    return len({row.key or row.reference for row in rows})
+
+
+def _has_values(table: Table, values: dict[str, str | None]) -> ColumnElement[bool]:
+    conditions: list[ColumnElement[bool]] = []
+    for path, text in values.items():
+        name, *members = path.split(".")
+        column = table.c[name][tuple(members)].astext if members else table.c[name]
+        conditions.append(column == cast(sa.literal(text), column.type))
+    return sa.and_(*conditions) if conditions else sa.false()

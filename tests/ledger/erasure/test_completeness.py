@@ -1,0 +1,287 @@
+"""An erasure is complete only if the customer is gone, and it harms nobody else."""
+
+from datetime import timedelta
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pytest
+
+from ratchet import Accumulate, Append, Debezium, First, Json, KafkaConnect, Pipeline, Route, Topic, Upsert
+from ratchet.errors import IllegalMove, NotRevisable, ReplayLoss
+from ratchet.operate.deletion import record_keys
+from ratchet.operate.replays import replay
+from ratchet.operate.snapshot.status import status
+from ratchet.testing import Record
+from tests.ledger.retention.sandbox import AUDIT
+
+from .sandbox import ALICE, BOB, FIELDS, LATEST, ORDERS, TOTALS, order, spec_of
+from .test_matching import locations
+from .test_replays import copied, delivering
+
+slow = pytest.mark.slow
+FIRSTS = First("firsts", key="customer string not null", columns="amount int")
+
+
+def cancelling(records: pa.Table):
+    """An amount of 9 cancels the order."""
+    rows = records.append_column("number", pc.add(records["id"], 100))
+    return {"latest": rows.append_column("_deleted", pc.equal(records["amount"], 9))}
+
+
+def change(op, before=None, after=None):
+    return Record({"op": op, "before": before, "after": after}, key=1)
+
+
+def mirror(columns):
+    return spec_of(Upsert("latest", key="id int not null", columns=columns), value=Debezium(columns))
+
+
+def test_rows_of_expired_records(open_box):
+    box = open_box(spec_of(ORDERS, LATEST, FIRSTS, TOTALS))
+    box.commit([order(1, ALICE, 1), order(2, BOB)])
+    box.commit([order(1, ALICE, 2)])
+    box.expire(1)
+    first = box.erase_records(customer=ALICE)
+    box.commit()
+    repeated = box.erase_records(customer=ALICE)
+    assert first.remaining == repeated.remaining == {"orders": 1, "latest": 1, "firsts": 1, "totals": 1}
+    assert first.reverted == {"latest": 1} and ALICE not in repr(first)
+    assert [each.needs_operator for each in status(box.ledger, "shop").pending_erasures] == [True] * 4
+    assert not any(name.startswith("ratchet.") for name in box.tables_with(ALICE))
+    box.follow(repeated.problems)
+    assert not box.pending() and not box.tables_with(ALICE) and not box.erase_records(customer=ALICE).problems
+    assert box.ids("latest") == box.ids("orders") == [2] and box.verify() == []
+
+
+@slow
+def test_unreplayable_transaction_stays_incomplete(open_box):
+    box = open_box(spec_of(ORDERS, TOTALS))
+    box.commit([order(1, ALICE), order(2, BOB), order(3, ALICE, "many")])
+    box.erase("orders", customer=ALICE)
+    problems = box.erase_records(customer=ALICE).problems
+    repeated = box.erase_records(customer=ALICE)
+    assert repeated.remaining == {"totals": 1} and repeated.problems and len(repeated.pending) == 2
+    box.follow(problems)
+    assert not box.pending() and not box.tables_with(ALICE) and box.verify() == []
+
+
+@slow
+def test_sink_without_the_column_is_named(open_box):
+    box = open_box(spec_of(Accumulate("totals", sum="amount int")))
+    box.commit([order(1, BOB)])
+    box.commit([order(2, ALICE)])
+    assert not box.erase_records(dry_run=True, customer=ALICE).warnings
+    box.expire(1)
+    result = box.erase_records(customer=ALICE)
+    assert result.unchecked == ("totals",) and "transaction 1" in result.warnings[0] and not result.problems
+
+
+@slow
+def test_expired_row_with_a_struct_member(open_box):
+    columns = "buyer struct<id: int>"
+    box = open_box(spec_of(Append("orders", columns=f"id int, {columns}"), value=Json(columns)))
+    for _ in range(2):
+        box.commit([Record({"buyer": {"id": number}}, key=number) for number in (17, 18)])
+    box.expire(1)
+    box.follow(box.erase_records(**{"buyer.id": 17}).problems)
+    assert box.ids("orders") == [18, 18] and not box.pending()
+
+
+@slow
+def test_renamed_column(open_box):
+    box = open_box(spec_of(Append("orders", columns="id int, client string"), value=Json("client string")))
+    box.commit([Record({"client": ALICE}, key=1)])
+    renamed = Append("orders", columns="id int, customer string", renamed={"customer": "client"})
+    box.deploy(spec_of(renamed, value=Json("customer string")))
+    box.commit([order(2, ALICE), order(3, BOB)])
+    result = box.erase_records(customer=ALICE)
+    box.commit()
+    assert result.rows == {1: 1, 2: 1} and not result.problems and not box.tables_with(ALICE)
+
+
+@slow
+def test_renamed_struct_member(open_box):
+    def declare(member):
+        return spec_of(Append("orders", columns="id int"), value=Json(f"buyer struct<{member}: int>"))
+
+    box = open_box(declare("number"))
+    box.commit([Record({"buyer": {"number": 17}}, key=1)])
+    box.deploy(declare("id"))
+    box.commit([Record({"buyer": {"id": 17}}, key=2), Record({"buyer": {"id": 18}}, key=3)])
+    result = box.erase_records(**{"buyer.id": 17})
+    assert result.rows == {2: 1} and "_txid=1" in result.problems[0]
+    box.follow(result.problems)
+    assert box.ids("orders") == [3] and not box.erase_records(**{"buyer.id": 17}).problems
+
+
+@slow
+def test_replaced_format_erases_nothing(open_box):
+    sink = Append("orders", columns="id int, customer int")
+    box = open_box(spec_of(sink, value=Json("customer int from seller")))
+    box.commit([Record({"seller": 17}, key=1), Record({"seller": 3, "buyer": 17}, key=2)])
+    box.deploy(spec_of(sink, value=Json("customer int from buyer")))
+    box.replay(1, accept_loss=True)
+    result = box.erase_records(customer=17)
+    box.commit()
+    assert box.ids("orders") == [1] and not result.problems and "a replaced format" in locations(result)
+
+
+@pytest.mark.slow(except_first=True)
+@pytest.mark.parametrize("cancelled", [1, 2])
+def test_deleted_customer_never_returns(open_box, cancelled):
+    sinks = copied(LATEST), Accumulate("derived", of="latest", key="customer string not null", sum="amount int")
+    box, warehouse = delivering(open_box, *sinks)
+    box.deploy(spec_of(*sinks, tombstones="delete"))
+    box.commit([order(1, ALICE), order(2, BOB)])
+    box.commit([Record(None, key=1)])
+    assert box.erase_records(customer=ALICE).rows == {1: 1, 2: 1}
+    replay.cancel_range(box.ledger, box.spec, cancelled, cancelled, *AUDIT)
+    box.commit()
+    assert box.ids("latest") == warehouse.ids("copy_of_latest") == [2] and box.verify() == []
+    box.erase_records(customer=ALICE)
+    box.commit()
+    assert not box.pending() and not box.tables_with(ALICE) and box.verify() == []
+
+
+@slow
+def test_new_required_field_keeps_other_rows(open_box):
+    box = open_box(spec_of())
+    box.commit([order(1, ALICE), order(2, BOB)])
+    box.deploy(spec_of(value=Json(f"{FIELDS}, region string not null")))
+    box.erase_records(customer=ALICE)
+    with pytest.raises(ReplayLoss):
+        box.commit()
+    assert 2 in box.ids("orders") and box.pending()[0].needs_operator
+
+
+@slow
+@pytest.mark.parametrize("amount", [7, None], ids=["declared", "given up"])
+def test_removed_column_is_not_cleared(open_box, amount):
+    box = open_box(spec_of())
+    box.commit([order(1, ALICE), order(2, BOB, 7)])
+    box.commit([order(3, ALICE)])
+    box.deploy(spec_of(Append("orders", columns="id int, customer string not null")))
+    before = box.dump()
+    with pytest.raises(NotRevisable, match="transaction 1 would clear the removed column orders.amount"):
+        box.erase_records(customer=ALICE)
+    assert box.dump() == before
+    box.deploy(spec_of()) if amount else box.replay(1)
+    box.erase_records(customer=ALICE)
+    box.commit()
+    assert box.query('select id, amount from ratchet_delta."public.orders"') == [{"id": 2, "amount": amount}]
+
+
+@slow
+@pytest.mark.parametrize("key", [{"_key": 1}, {"customer": ALICE}])
+def test_superseded_deletion_protects_another_row(open_box, key):
+    box = open_box(spec_of(LATEST, tombstones="delete"))
+    box.commit([order(1, BOB)])
+    box.commit([Record(None, key=1), order(1, ALICE)])
+    box.expire(1)
+    assert "1 kept deletion" in locations(box.erase_records(**key))
+    box.commit()
+    assert box.ids("latest") == [] and not box.tables_with(ALICE) and box.verify() == []
+
+
+@slow
+@pytest.mark.parametrize("path", ["local", "many rows", "needs Spark"])
+def test_deletion_by_a_transform_protects_another_row(open_box, monkeypatch, path):
+    if path == "many rows":
+        monkeypatch.setattr(record_keys, "_MAX_ROWS", 0)
+    if path == "needs Spark":
+        monkeypatch.setattr(record_keys, "spark_reason", lambda _: "it takes a DataFrame")
+    sink = Upsert("latest", key="number bigint", columns=FIELDS, order="amount")
+    box = open_box(spec_of(sink, transform=f"{__name__}:cancelling"))
+    box.commit([order(1, BOB), order(1, ALICE, 9), order(2, ALICE)])
+    box.commit([order(2, ALICE, 9)])
+    result = box.erase_records(customer=ALICE)
+    box.commit()
+    assert result.rows == {1: 1, 2: 1} and "1 kept deletion" in locations(result)
+    assert box.query("table latest") == [] and box.verify() == []
+
+
+@slow
+def test_removed_route_is_searched(open_box):
+    def declare(*topics):
+        routes = [Route(source=Topic(t, value=Json(FIELDS)), sinks=[Append(t, columns=FIELDS)]) for t in topics]
+        return Pipeline(name="shop", routes=routes, keep_records="forever")
+
+    box = open_box(declare("a", "b"))
+    box.commit([Record({"customer": name}, topic=topic) for topic in "ab" for name in (ALICE, BOB)])
+    box.deploy(declare("a"))
+    with pytest.raises(IllegalMove, match="add _topic=a,b"):
+        box.erase_records(customer=ALICE)
+    assert "into dead letters" in box.erase_records(dry_run=True, customer=ALICE, _topic="a").warnings[-1]
+    assert box.erase_records(dry_run=True, customer=ALICE, _topic="b").topics == {"b": 1}
+    box.erase_records(customer=ALICE, _topic="a,b")
+    box.commit()
+    box.erase("b", customer=ALICE)
+    assert not box.tables_with(ALICE) and not box.pending()
+
+
+@slow
+@pytest.mark.parametrize("together", [False, True])
+@pytest.mark.parametrize(("old", "is_deleted"), [("old@example.org", False), (None, False), ("old@example.org", True)])
+def test_other_versions_of_the_key(open_box, old, is_deleted, together):
+    box = open_box(mirror("email string, street string"))
+    first, second = ({"email": email, "street": "Elm Street"} for email in (old, ALICE))
+    events = [change("c", None, first), change("u", first, second), *[change("d", second)] * is_deleted]
+    for records in [events] if together else zip(events):
+        box.commit(records)
+    plans = []
+    result = box.erase_records(email=ALICE, confirm=plans.append)
+    assert plans[0].shared_keys == {"latest": 1} and plans[0].reverted == ({} if is_deleted else {"latest": 1})
+    assert "`ratchet erase shop kept_records id=1 " in plans[0].problems[0]
+    box.follow(result.problems)
+    assert not box.tables_with("Elm Street") and not box.pending() and box.verify() == []
+
+
+@slow
+def test_key_that_people_share_is_only_a_warning(open_box):
+    box = open_box(spec_of(First("firsts", key="amount int", columns="customer string")))
+    box.commit([order(1, BOB), order(2, ALICE)])
+    result = box.erase_records(customer=ALICE)
+    assert not result.problems and "1 key keeps versions" in result.warnings[0]
+
+
+@slow
+def test_value_in_the_row_before_a_change(open_box):
+    box = open_box(mirror("customer int, street string"))
+    box.commit([change("u", {"customer": 17, "street": "Elm Street"}, {"customer": None, "street": None})])
+    result = box.erase_records(customer=17)
+    assert "1 kept change event with the value in the row before" in locations(result) and result.warnings
+    assert not box.erase_records(customer=18).warnings
+
+
+@slow
+def test_value_in_another_case(open_box):
+    box = open_box(spec_of())
+    box.commit([order(1, ALICE), order(2, ALICE.title()), order(3, BOB)])
+    result = box.erase_records(customer=ALICE)
+    (copy,) = (each for each in result.copies if "differs only in case" in each.location)
+    assert result.rows == {1: 1} and copy.removal.endswith("_offset=1") and result.warnings
+
+
+@slow
+def test_structured_key(open_box):
+    source = Topic("t", value=Json(FIELDS), key=KafkaConnect("id int not null"))
+    box = open_box(Pipeline(name="shop", source=source, sinks=[LATEST], keep_records="forever"))
+    box.commit([order({"id": 17}, ALICE)])
+    result = box.erase_records(_key=17)
+    assert result.problems and "structured" in result.warnings[0] and "id=VALUE" in result.warnings[0]
+    assert not box.erase_records(id=17).problems
+    box.commit()
+    assert not box.tables_with(ALICE) and not box.pending()
+
+
+@slow
+def test_advice_for_the_history(open_box):
+    box = open_box(spec_of())
+    for number in range(3):
+        box.commit([order(number, BOB)])
+    assert "shorten keep_records" in box.erase_records(customer=ALICE).copies[-1].removal
+    box.query("update ratchet.transactions set committed_at = now() - interval '90 days'")
+    box.deploy(spec_of(keep_records=timedelta(days=1)))
+    box.clean()
+    box.prune()
+    assert not box.query("select 1 from ratchet.events where txid = 1")
