@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from sqlalchemy import BigInteger, Connection, FromClause, Insert, insert, literal, select, update
+from sqlalchemy import BigInteger, Connection, FromClause, Insert, insert, literal, select
 
 from ratchet.ledger.requests import among
 from ratchet.sinks.totals.sink import Totals
@@ -31,8 +31,10 @@ def entries(totals: Totals, groups: FromClause, commit: Commit) -> Insert:
 
 def take_over(conn: Connection, totals: Totals, commit: Commit) -> int:
     """Assign the entries of migrations to a commit, and return their number."""
-    pending = update(totals.delta).where(totals.delta.c._txid == MIGRATION[0])
-    return conn.execute(pending.values(_txid=commit[0], _writer=writer_of(commit))).rowcount
+    # The pipeline role cannot update a delta table.
+    log = totals.delta
+    pending = log.delete().where(log.c._txid == MIGRATION[0]).returning(*log.c[*totals.key_names]).cte("_pending")
+    return conn.execute(entries(totals, pending, commit).execution_options(preserve_rowcount=True)).rowcount
 
 
 def forget_deleted(conn: Connection, totals: Totals, txids: Sequence[int]) -> None:
