@@ -111,13 +111,13 @@ def _erase_records(spec: Pipeline, key: dict[str, str], why: str, *, ask: bool, 
 
 def _with_effects(ledger: Ledger, spec: Pipeline, plan: Erased, erased: Mapping[int, Sequence[Position]]) -> Erased:
     """Add the preview of the replays to a plan, or the reason why there is none."""
-    from ratchet.commands.replay_preview import compare
-    from ratchet.operate.replays.impact import describe
-    from ratchet.operate.replays.plan import Selection
-
     cause = "Set RATCHET_SPARK=sc://HOST:15002 to preview them"
     try:
         if spark := optional_spark_url():
+            from ratchet.commands.replay_preview import compare
+            from ratchet.operate.replays.impact import describe
+            from ratchet.operate.replays.plan import Selection
+
             impact = compare(ledger, spec, spark, plan.replays, Selection(), omit=erased).impact
             failures = ["a replay would fail as shown above. Correct the cause first"] if impact.failures else []
             heading = "the replays would make these changes, which include the removal of the customer's rows:"

@@ -210,6 +210,15 @@ class Upsert(Keyed, frozen=True):
         kept = super().kept_in_base(reduced)
         return kept if self.order else kept.where(~reduced.c._deleted)
 
+    def blank(self, conn: Connection, *conditions: sa.ColumnElement[bool]) -> Sequence[int]:
+        """Replace rows of the deltas with deletions that have only a key and an order, and return the txid of each."""
+        deltas = self.delta
+        names = [*self.deletes_by, *(c.name for c in self.stored if c.name.startswith("_") and c != DELETED)]
+        # The pipeline role cannot update a delta table.
+        old = deltas.delete().where(*conditions).returning(*deltas.c[*names]).cte("blanked")
+        markers = deltas.insert().from_select([*names, DELETED.name], select(old, sa.true()))
+        return conn.scalars(markers.returning(deltas.c._txid)).all()
+
     def _changes(self, conn: Connection, merged: CTE, of: Delta) -> list[CTE]:
         into, deleted_keys = self.target, self._mine(of, self.delta.c._deleted)
 

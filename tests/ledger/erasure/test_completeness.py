@@ -9,6 +9,7 @@ import pytest
 from ratchet import Accumulate, Append, Debezium, First, Json, KafkaConnect, Pipeline, Route, Topic, Upsert
 from ratchet.errors import IllegalMove, NotRevisable, ReplayLoss
 from ratchet.operate.deletion import record_keys
+from ratchet.operate.kept.deletion import expire
 from ratchet.operate.replays import replay
 from ratchet.operate.snapshot.status import status
 from ratchet.testing import Record
@@ -282,6 +283,6 @@ def test_advice_for_the_history(open_box):
     assert "shorten keep_records" in box.erase_records(customer=ALICE).copies[-1].removal
     box.query("update ratchet.transactions set committed_at = now() - interval '90 days'")
     box.deploy(spec_of(keep_records=timedelta(days=1)))
-    box.clean()
+    list(expire(box.ledger, box.spec))
     box.prune()
     assert not box.query("select 1 from ratchet.events where txid = 1")

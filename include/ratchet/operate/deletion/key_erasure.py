@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 import sqlalchemy as sa
-from sqlalchemy import ColumnElement, Connection, Text, cast, func, select
+from sqlalchemy import ColumnElement, Connection, Table, Text, cast, func, select
 
 from ratchet.errors import IllegalMove, SettingsError
 from ratchet.ledger import destination_gaps, record_erasures, steps
@@ -92,7 +92,7 @@ class KeyErasure:
         column, text = self.sink.target.c[name], self.key[name]
         return sa.null() if text == NULL and column.nullable else cast(sa.literal(text), column.type)
 
-    def _is_key(self, table: sa.TableClause) -> list[ColumnElement[bool]]:
+    def _is_key(self, table: Table) -> list[ColumnElement[bool]]:
         return [table.c[name] == self._value(name) for name in self.key]
 
     def _check_records_erased(self, txids: set[int]) -> None:
@@ -117,7 +117,7 @@ class KeyErasure:
         of_key = deltas.delete().where(*self._is_key(deltas))
         is_erased = ~deltas.c._deleted if self._order else sa.true()
         counts = Counter(conn.scalars(of_key.where(among(deltas.c._txid, txids), is_erased).returning(deltas.c._txid)))
-        counts.update(self._blank_markers(txids) if self._order else ())
+        counts.update(self._blank_markers(txids))
         # These are the cached subtotals.
         conn.execute(of_key.where(deltas.c._txid >= LEVEL_STEP))
         changes = {each.txid: before[each.txid] - sink.current_fingerprint(conn, each) for each in commits}
@@ -125,15 +125,14 @@ class KeyErasure:
 
     def _blank_markers(self, txids: list[int]) -> list[int]:
         """Clear the other values of the key's deletions, also in removed columns, and return the txid of each."""
-        (schema, name), stored = self.sink.home, catalog.columns(self.conn, self.sink.home)
-        if not (
-            names := [each for each in stored if not each.startswith("_") and each not in (*self.key, self._order)]
-        ):
+        sink = self.sink
+        if not (isinstance(sink, Upsert) and sink.order):
             return []
-        deltas = sa.table(name, *map(sa.column, stored), schema=schema)
-        has_values = sa.or_(*(deltas.c[each].is_not(None) for each in names))
-        update = deltas.update().where(*self._is_key(deltas), among(deltas.c._txid, txids), has_values)
-        return list(self.conn.scalars(update.values(dict.fromkeys(names, sa.null())).returning(deltas.c._txid)))
+        names = (name for name in catalog.columns(self.conn, sink.home) if not name.startswith("_"))
+        has_values = sa.or_(
+            sa.false(), *(sa.column(name).is_not(None) for name in names if name not in sink.deletes_by)
+        )
+        return list(sink.blank(self.conn, *self._is_key(sink.delta), among(sink.delta.c._txid, txids), has_values))
 
     def _update_dependents(self, reason: str, who: str) -> None:
         conn, name, last = self.conn, self.spec.name, last_committed(self.conn, self.line)

@@ -98,7 +98,6 @@ def mask(conn: Connection, pipeline: str, sink: Upsert, locations: Collection[Lo
     The table does not change. The caller holds the rows lock, and has recorded the erasure.
     """
     deltas, table = sink.delta, sink.target
-    marker = {DELETED.name: True, **{each.name: sa.null() for each in sink.fields if each.name != sink.order}}
     is_same_record = sa.tuple_(*table.c[LOCATION]) == sa.tuple_(*deltas.c[LOCATION])
     is_hidden = [~sa.exists().where(same, is_same_record) for same in same_keys(table, deltas, sink.key_names)]
     for txid, of_txid in groupby(sorted(locations), key=lambda at: at.txid):
@@ -107,6 +106,6 @@ def mask(conn: Connection, pipeline: str, sink: Upsert, locations: Collection[Lo
         before = sink.current_fingerprint(conn, committed)
         for partition, records in groupby(of_txid, key=lambda at: at.partition):
             is_erased = deltas.c._partition == partition, among(deltas.c._offset, [at.offset for at in records])
-            conn.execute(deltas.update().where(deltas.c._txid == txid, *is_erased, *is_hidden).values(marker))
+            sink.blank(conn, deltas.c._txid == txid, *is_erased, *is_hidden)
         difference = before - sink.current_fingerprint(conn, committed)
         record_erasures.record_masked(conn, pipeline, txid, ".".join(sink.table), committed.revision, difference)
