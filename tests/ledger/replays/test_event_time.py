@@ -66,6 +66,7 @@ def test_backfill_of_history_published_later(load):
     box = load(declare(), [sale(1), *strays], [sale(5)], [sale(6), sale(9, at=None)])
     assert overlap(box, f"{PUBLISHED:%F}") == Overlap((1, 3))
     box.deploy(declare("correct"))
+    scan(box)
     box._append([sale(5)])
     succeeded, note = box.complete(box.backfill(5))
     assert succeeded and box.values() == [-1, -7, -8, 5, -6, -9, 5]
