@@ -20,7 +20,7 @@ from ratchet.operate.replays.preview import preview, spark_reprocessor
 from ratchet.spark.servers import Servers
 from ratchet.spec.loading import load_pipeline
 
-SECONDS = 30
+SECONDS = 20
 """No further transaction is compared after this long, so that the response usually precedes a proxy's timeout."""
 TIMEOUT_SECONDS = 180
 _processes = BoundedSemaphore(2)

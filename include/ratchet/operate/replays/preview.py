@@ -73,10 +73,10 @@ def preview(
 ) -> Preview:
     """Compare the sinks with what replaying all of `txids` would make of them. Nothing is changed.
 
-    Dates outside `period` are marked. No further transaction is started after `seconds`, which leaves the preview
-    partial. `step` is called after each transaction.
+    Dates outside `period` are marked. Transactions are started until `seconds` after the first one ends, which can
+    leave the preview partial. `step` is called after each transaction.
     """
-    timezone, deadline = timezone or spec.timezone, monotonic() + seconds
+    timezone, deadline = timezone or spec.timezone, inf
     results, skipped, reprocess = list[Difference](), dict[int, str](), _omitting(reprocess, omit or {})
     with TemporaryFile() as spool:
         with ledger.snapshot() as conn:
@@ -98,6 +98,8 @@ def preview(
                 else:
                     skipped[txid] = result[1]
             step()
+            # The first transaction's time says little, because it includes the start of Spark's workers.
+            deadline = min(deadline, monotonic() + seconds)
             if monotonic() >= deadline:
                 break
         # The replay skips the same transactions, unless another revision only disturbed the comparison.
