@@ -87,7 +87,7 @@ def _recorded_dates(conn: Connection, spec: Pipeline, sink: Sink) -> DateColumn 
 def measured(conn: Connection, row: Transaction, sink: Sink, delta: Delta) -> Applied:
     """Return the record of how a revision has changed a sink. A direct sink has only its checksums to compare."""
     if not sink.is_direct:
-        return delta.measurement.result().to_applied() if delta.measurement else {}
+        return delta.measurement.result.to_applied() if delta.measurement else {}
     votes = read_votes(conn, row.pipeline, row.txid, row.epoch)
     new = delta.rows.count, sum(vote[sink.name].checksum for _, _, vote in votes) % MODULUS
     old = (delta.committed.rows, delta.committed.checksum) if delta.committed else (0, 0)

@@ -32,10 +32,23 @@ class DateColumn:
         """Return the date of one of the column's values, or null if Python could not represent it."""
         if not self.is_timestamp:
             return sa.case((value.between(_constant("0001-01-01"), _constant("9999-12-31")), sa.cast(value, sa.Date)))
-        # Without the colon, PostgreSQL takes a name such as CET for a fixed offset.
-        local = func.timezone(_constant("UTC" if self.timezone == "UTC" else f":{self.timezone}"), value)
+        local = func.timezone(self._zone, value)
         is_in_range = value.between(_constant("0001-01-02 00:00Z"), _constant("9999-12-31 00:00Z"))
         return sa.case((is_in_range, sa.cast(local, sa.Date)))
+
+    def rounded(self, value: ColumnElement[Any]) -> ColumnElement[Any]:
+        """Round a value down within its date. Grouping by this first saves a slow conversion for each row."""
+        if not self.is_timestamp:
+            return value
+        # Since then, every zone's offsets and clock changes fall on quarter hours.
+        since = _constant("2012-01-01 00:00Z")
+        quarter = func.date_bin(_constant("15 minutes"), value, since)
+        return sa.case((value >= since, quarter), else_=func.date_trunc(_constant("day"), value, self._zone))
+
+    @property
+    def _zone(self) -> ColumnElement[Any]:
+        # Without the colon, PostgreSQL takes a name such as CET for a fixed offset.
+        return _constant("UTC" if self.timezone == "UTC" else f":{self.timezone}")
 
     def is_supported(self, conn: Connection) -> bool:
         """Whether `local_date` works on this server, whose time zone database can lack a name that Python has."""

@@ -16,7 +16,10 @@ _TERMS = {
     # The value is the seed, because hashint8extended folds its input into 32 bits.
     **dict.fromkeys(("int2", "int4", "int8"), "hashint4extended({seed}, {value})"),
     **dict.fromkeys(("float4", "float8"), "hashfloat8extended({value}, {seed})"),
-    **dict.fromkeys(("date", "timestamptz", "time", "uuid", "bytea"), "hash_array_extended(array[{value}], {seed})"),
+    "timestamptz": "timestamp_hash_extended(timezone(interval '0', {value}), {seed})",
+    "date": "timestamp_hash_extended({value}::timestamp, {seed})",
+    "uuid": "uuid_hash_extended({value}, {seed})",
+    "bytea": "hash_array_extended(array[{value}], {seed})",
     "bool": "hashint4extended({value}::int, {seed})",
     "numeric": "hashint4extended(({value} < 0)::int, hash_numeric_extended({value}, {seed}))",
 }

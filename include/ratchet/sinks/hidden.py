@@ -8,7 +8,7 @@ until their rows are removed as orphans. Every query that selects an Append's ro
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import ARRAY, BigInteger, ColumnElement, Connection, Select, any_, exists, literal, select, text
@@ -79,7 +79,7 @@ def _hidden_writers(table: Relation) -> Select[Any]:
 
 
 def exchange(conn: Connection, sink: Sink, of: Delta, delete_old: Callable[[], object]) -> None:
-    """Measure both versions in one scan and delete the old one. Raises StageMismatch if the votes have other rows."""
+    """Measure both versions and delete the old one. Raises StageMismatch if the votes have other rows."""
     from ratchet.ledger.background import BackgroundRead
 
     measurement, table = of.measurement, delta.table(sink.home, sink)
@@ -89,28 +89,30 @@ def exchange(conn: Connection, sink: Sink, of: Delta, delete_old: Callable[[], o
             delta.check_count(of, sink, delta.count_rows(conn, sink, [of.txid], of.rows.writers))
         return
     is_new = table.c._writer == any_(literal(list(of.rows.writers), ARRAY(BigInteger)))
-    both = select(*measurement.columns, is_new.label("_is_new"))
-    rows = both.where(table.c._txid == of.txid, is_new | is_visible(sink.home, table.c._writer)).subquery()
 
-    def scan(conn: Connection) -> Groups:
+    def scan(is_wanted: ColumnElement[bool], conn: Connection) -> Groups:
+        rows = select(*measurement.columns).where(table.c._txid == of.txid, is_wanted)
         # Parallel workers would compete with the DELETE.
         conn.exec_driver_sql("set local max_parallel_workers_per_gather = 0")
         with by_index(conn):
-            return measurement.scan(conn, rows, rows.c._is_new)
+            return measurement.scan(conn, rows.subquery())
 
-    groups = None
+    scan_old, scan_new = partial(scan, is_visible(sink.home, table.c._writer)), partial(scan, is_new)
+    old = new = None
     if of.rows.count >= _BACKGROUND_ROWS:
-        # The second connection still sees the deleted rows. If it fails, this one needs them back.
-        background = BackgroundRead(conn, scan)
+        # Another connection still sees the deleted rows. If it fails, this one needs them back.
+        reads = BackgroundRead(conn, scan_old), BackgroundRead(conn, scan_new)
         with conn.begin_nested() as savepoint:
             delete_old()
-            if (groups := background.wait(conn)) is None:
+            old, new = (read.wait(conn) for read in reads)
+            if old is None:
                 savepoint.rollback()
-    if groups is None:
-        groups = scan(conn)
+    if old is None:
+        old = scan_old(conn)
         delete_old()
-    measurement.add(groups)
-    delta.check_count(of, sink, sum(group.rows for group in groups if group.is_new))
+    new = new or scan_new(conn)
+    delta.check_count(of, sink, sum(group.rows for group in new.values()))
+    measurement.record(old, new)
 
 
 def reveal(conn: Connection, sink: Sink, of: Delta) -> None:

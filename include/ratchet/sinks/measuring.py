@@ -1,14 +1,15 @@
 """Compares a sink's rows before and after a revision, without joining the two versions.
 
 Each version is reduced to a sum of row hashes per date, and a date has changed if its sums differ. To count the changed
-rows, the sums are also split by position or key: for every row of a small revision, and for a sample of a large one.
+rows, single hashes are compared too: all those of a small revision, and a sample of a large one.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+import struct
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from datetime import date
 from typing import Any
 
@@ -36,8 +37,18 @@ _COLUMNS = sa.text("""
     from pg_class c join pg_attribute a on a.attrelid = c.oid join pg_type t on t.oid = a.atttypid
     where c.oid = to_regclass(:table) and a.attnum > 0 and not a.attisdropped order by a.attnum
 """)
-Groups = Sequence[sa.Row[*tuple[Any, ...]]]
-"""For each group: whether it is new, its date, its row's identity if that is sampled, its row count and its hash."""
+
+
+@dataclass(frozen=True)
+class Group:
+    """The rows of one date. `sample` has two 8-byte hashes for each sampled row: of its identity, and of all of it."""
+
+    rows: int = 0
+    digest: int = 0
+    sample: bytes = b""
+
+
+Groups = Mapping[date | None, Group]
 
 
 class Measurement:
@@ -47,7 +58,8 @@ class Measurement:
         """`types` has the compared columns, and `size` is the number of rows in the larger version."""
         self._sink, self._column, self._types = sink, column, types
         self._step = 1 if size <= MAX_COUNTED else size // SAMPLE_ROWS
-        self._differences: Counter[tuple[date | None, int | None]] | None = None
+        self.deleted: Groups = {}
+        self.result = RowChanges()
 
     @classmethod
     def start(
@@ -71,56 +83,57 @@ class Measurement:
         """The columns that `scan` needs."""
         return [sa.column(name) for name in self._types]
 
-    def scan(self, conn: Connection, rows: FromClause, is_new: ColumnElement[bool]) -> Groups:
-        """Read the rows once. This changes no state, so another thread can do it."""
-        day = self._column.local_date(sa.column(self._column.name)) if self._column else sa.null()
-        identity = self._digest(conn, self._sink.identity)
+    def scan(self, conn: Connection, rows: FromClause) -> Groups:
+        """Read one version's rows once. This changes no state, so another thread can do it."""
+        digest = row_digest(conn, self._types)
+        pair = func.int8send(self._digest(conn, self._sink.identity)).op("||")(func.int8send(digest))
+        sample = func.string_agg(pair, sa.null())
         if self._step > 1:
-            is_sampled = self._digest(conn, self._sink.key_names or ["_offset"]) % self._step == 0
-            identity = sa.case((is_sampled, identity))
-        labels = is_new.label("is_new"), day.label("day"), identity.label("identity")
-        hashed = select(*labels, row_digest(conn, self._types).label("digest")).select_from(rows).subquery("_hashed")
-        *keys, digest = hashed.c
+            sample = sample.filter(self._digest(conn, self._sink.key_names or ["_offset"]) % self._step == 0)
+        sums = func.count().label("rows"), func.sum(digest).label("digest"), sample.label("sample")
+        query = select(sa.null(), *sums).select_from(rows)
+        if self._column:
+            time = self._column.rounded(sa.column(self._column.name))
+            c = select(time.label("time"), *sums).select_from(rows).group_by(time).subquery().c
+            day = self._column.local_date(c.time)
+            query = select(day, func.sum(c.rows), func.sum(c.digest), func.string_agg(c.sample, sa.null())).group_by(
+                day
+            )
         # The planner expects few rows for a txid, and would sort them.
         with disabled_plans(conn, "sort"):
-            return conn.execute(select(*keys, func.count().label("rows"), func.sum(digest)).group_by(*keys)).all()
-
-    def add(self, groups: Groups) -> None:
-        differences = self._differences = self._differences or Counter()
-        for is_new, day, identity, _, digest in groups:
-            differences[day, identity] += int(digest) if is_new else -int(digest)
+            groups = conn.execute(query).all()
+        return {day: Group(int(count), int(total), pairs or b"") for day, count, total, pairs in groups if count}
 
     def predict(self, conn: Connection, keys: Table, folded: Table, rows: sa.Select[*tuple[Any, ...]]) -> None:
-        """Compare the keys' visible rows with the `rows` from `folded` that will replace them, and forget any others.
+        """Compare the keys' visible rows with the `rows` from `folded` that will replace them.
 
         This needs no pipeline lock. It does nothing if triggers or other column types can alter the new rows.
         """
-        self._differences = None
         if bulk_merge.is_supported(conn, self._sink.target, folded):
-            self.add(self.scan(conn, self._visible(conn, keys), sa.false()))
-            self.add(self.scan(conn, rows.subquery(), sa.true()))
+            self.record(self.scan(conn, self._visible(conn, keys)), self.scan(conn, rows.subquery()))
 
     @contextmanager
     def observing(self, conn: Connection, keys: Table) -> Generator[None]:
         """Compare the keys' visible rows before and after the block, unless `predict` has the result."""
-        if self._differences is not None:
+        if self.result.changed is not None:
             yield
             return
-        self.add(self.scan(conn, self._visible(conn, keys), sa.false()))
+        old = self.scan(conn, self._visible(conn, keys))
         yield
-        self.add(self.scan(conn, self._visible(conn, keys), sa.true()))
+        self.record(old, self.scan(conn, self._visible(conn, keys)))
 
-    def result(self) -> RowChanges:
-        if self._differences is None:
-            return RowChanges()
-        changed = [group for group, difference in self._differences.items() if difference]
-        by_date = Counter[date | None]()
-        for day, identity in changed:
-            by_date[day] += 0 if identity is None else self._step
-        sampled = len({identity for _, identity in changed} - {None})
-        if self._step == 1 or not changed:
-            return RowChanges.of(self._column, by_date, sampled, "exact")
-        return RowChanges.of(self._column, by_date, sampled * self._step if sampled >= _MIN_SAMPLED else None, "about")
+    def record(self, old: Groups, new: Groups) -> None:
+        """Compare the two versions, and set `result`."""
+        changed: dict[date | None, set[int]] = {}
+        for day in old.keys() | new.keys():
+            before, after = old.get(day, Group()), new.get(day, Group())
+            if (before.rows, before.digest) != (after.rows, after.digest):
+                pairs = set(struct.iter_unpack("qq", before.sample)) ^ set(struct.iter_unpack("qq", after.sample))
+                changed[day] = {identity for identity, _ in pairs}
+        by_date = {day: len(identities) * self._step for day, identities in changed.items()}
+        sampled, is_exact = len(set[int]().union(*changed.values())), self._step == 1 or not changed
+        rows = sampled * self._step if is_exact or sampled >= _MIN_SAMPLED else None
+        self.result = RowChanges.of(self._column, by_date, rows, "exact" if is_exact else "about")
 
     def _digest(self, conn: Connection, names: Sequence[str]) -> ColumnElement[Any]:
         return row_digest(conn, {name: self._types[name] for name in names})
@@ -130,10 +143,13 @@ class Measurement:
 
 
 def write(conn: Connection, statement: Insert | Delete, measurement: Measurement | None) -> int:
-    """Insert new rows or delete old ones, measure them in the same statement, and return their number."""
+    """Delete the old rows or, after that, insert the new ones. Measures them in passing, and returns their number."""
     if measurement is None:
         return conn.execute(statement.execution_options(preserve_rowcount=True)).rowcount
     rows = statement.returning(*measurement.columns).cte("_written")
-    groups = measurement.scan(conn, rows, sa.true() if statement.is_insert else sa.false())
-    measurement.add(groups)
-    return sum(group.rows for group in groups)
+    groups = measurement.scan(conn, rows)
+    if statement.is_insert:
+        measurement.record(measurement.deleted, groups)
+    else:
+        measurement.deleted = groups
+    return sum(group.rows for group in groups.values())

@@ -215,11 +215,21 @@ def test_direct_sink_reports_whether_it_changed(load, tmp_path):
     assert describe_changes(replay(box, 1, [sale(1, 1, v=2)])) == ["lake: rows changed."]
 
 
-def test_time_zones(ledger):
-    summer_night = sa.literal(datetime.fromisoformat("2025-07-01T22:30Z"))
+def test_local_dates_equal_pythons(ledger):
+    nights = {
+        "CET": "2025-07-01T21:00Z",
+        "Asia/Kathmandu": "2025-07-01T17:00Z",
+        "America/St_Johns": "2010-11-07T01:00Z",
+        "America/Sao_Paulo": "2010-10-17T02:00Z",
+        "Africa/Monrovia": "1971-01-01T00:00Z",
+    }
     with ledger.begin() as conn:
         assert not DateColumn("at", "Nowhere/New", True, True).is_supported(conn)
-        assert conn.scalar(sa.select(DateColumn("at", "CET", True, True).local_date(summer_night))) == date(2025, 7, 2)
+        for zone, start in nights.items():
+            column, first = DateColumn("at", zone, True, True), datetime.fromisoformat(start)
+            times = sa.func.generate_series(first, first + timedelta(hours=3), timedelta(seconds=50)).column_valued()
+            for time, local in conn.execute(sa.select(times, column.local_date(column.rounded(times)))):
+                assert local == time.astimezone(ZoneInfo(zone)).date(), (zone, time)
 
 
 def test_digest_separates_similar_rows(ledger):
@@ -227,6 +237,9 @@ def test_digest_separates_similar_rows(ledger):
         "int8": ["0", "1", "-1", "4294967295", "4294967296"],
         "numeric": ["0", "1", "-1", "10000", "NaN"],
         "float8": ["0", "1", "-1", "NaN"],
+        "date": ["2000-01-01", "2000-01-02", "infinity"],
+        "uuid": ["0" * 32, "1" * 32],
+        "bytea": ["", "a"],
         "bool": ["t", "f"],
         "text": ["", "a", "aa"],
         "jsonb": ["1.0", "1.00", "-1.0", "null"],
