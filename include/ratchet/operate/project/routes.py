@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import replace
 from itertools import chain, count
 from os.path import commonprefix
 
@@ -50,6 +49,7 @@ def draft_route(pipeline: str, table: str, sample: Sample, choices: Choices) -> 
         )
     if inferred.columns is None:
         raise SettingsError(" ".join(inferred.notes) or "Its values are not JSON objects. Write its route by hand.")
+    notes = inferred.notes
     if inferred.doubt and choices.sink != "append":
         if inferred.doubt not in MAY_BE_EVENTS:
             raise SettingsError(inferred.doubt)
@@ -57,7 +57,7 @@ def draft_route(pipeline: str, table: str, sample: Sample, choices: Choices) -> 
             f"WARNING: this route gets an Append, which is no mirror. {inferred.doubt} Before you run init again, "
             "remove the route, or the spec if it has no other."
         )
-        inferred = replace(inferred, notes=(warning, *inferred.notes))
+        notes = (warning, *notes)
     check_compaction(sample, inferred)
     if (inferred.is_table or choices.sink == "upsert") and not inferred.key:
         raise SettingsError(inferred.keys.problem or "Its values are not single rows. Write its route by hand.")
@@ -69,7 +69,7 @@ def draft_route(pipeline: str, table: str, sample: Sample, choices: Choices) -> 
         sink,
         inferred.key,
         inferred=inferred,
-        notes=inferred.notes,
+        notes=notes,
         table=table,
     )
 
