@@ -97,8 +97,10 @@ def test_fill_after_retention_needs_acceptance(box, start, sink):
     message = start(box)
     assert box.added() == [] and "added also lacks transaction 1" in message
     gaps.accept(box._ledger, box.spec, re.search(r"`ratchet accept-loss sales --gap (\w+)", message)[1], *AUDIT)
-    assert box.complete(box.backfill(2, clear=1))[0] and box.added() == [-2]
-    assert box.drain("last") == "" and box.verify() == []
+    assert box.complete(box.backfill(2, clear=1))[0] and box.added() == []
+    assert "and then `ratchet replay sales --stale" in message
+    replay.queue_each(box._ledger, box.spec, [2], *AUDIT, stale=True)
+    assert box.drain("last") == "" and box.added() == [-2] and box.verify() == []
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ from ratchet import Accumulate, Append, First, Json, Pipeline, Topic, Upsert
 from ratchet.errors import NotRevisable
 from ratchet.operate.actions import accept_loss, void
 from ratchet.operate.snapshot.status import status
+from ratchet.operate.verify import recompute
 from ratchet.telemetry.measures import points
 from ratchet.testing import Record
 
@@ -188,3 +189,16 @@ def test_compacted_fill_resurrects_no_key(open_shop, is_compacted_away):
     box.commit()
     assert box.ids("added") == box.ids("mirror") == [2]
     assert gaps(shop) == ([("added", "added", [[1, 2]], True, False)] if is_compacted_away else [])
+
+
+@slow
+def test_plain_replay_fills_only_the_accepted_gap_of_an_append(open_shop):
+    shop = open_shop(PLAIN)
+    deploy(shop, PLAIN, Append("copied", columns=COLUMNS), EARLIEST, TOTALS)
+    names = "copied", "added", "totals"
+    for name in names:
+        shop.run(f"accept-loss shop --gap {name} --reason 'starts today'")
+    shop.box.replay(2)
+    assert [shop.box.ids(name) for name in names] == [[2], [], []] and shop.box.verify() == []
+    faults = recompute(shop.box.ledger, shop.box.spec, lambda _: dict.fromkeys(names, (1, 1))).faults
+    assert [name for name in names if f"{name} has" in " ".join(faults)] == ["copied"]

@@ -108,10 +108,38 @@ def test_commits_of_the_old_spec_are_a_gap(sandbox):
     migrate(box.url, [shop("v2", "unread")])
     box.commit([price("b")])
     box.replay(1)
+    assert "WARNING: v2 still starts at offsets {0: 1}" in migrate(box.url, [shop("v2", "unread")]).advice[0]
     box.deploy(shop("v2", "unread"))
     assert missing(box) == {"v2": (2, 2)}
     box.replay(2)
     assert (ids(box, "prices"), ids(box, "v2")) == ("ab", "b")
+
+
+@pytest.mark.parametrize(("first", "second"), [("unread", "unread"), ({0: 0}, "unread"), ("unread", {0: 2})])
+def test_postponed_reload_gets_a_new_start(sandbox, first, second):
+    box = sandbox(shop())
+    box.commit([price("a")])
+    box.deploy(shop("v2", first))
+    box.deploy(shop())
+    box.commit([price("b")])
+    box.deploy(shop("v2", second))
+    box.commit([price("c")])
+    assert missing(box) == {}
+    for txid in (1, 2, 3):
+        box.replay(txid)
+    assert ids(box, "v2") == "c" and box.verify() == []
+
+
+def test_start_remains_if_a_worker_loads_the_sink_after_the_rollback(sandbox):
+    box = sandbox(shop())
+    box.commit([price("a")])
+    box.deploy(shop("v2", "unread"))
+    migrate(box.url, [shop()])
+    box.commit([price("b")])
+    box.deploy(shop("v2", "unread"))
+    for txid in (1, 2):
+        box.replay(txid)
+    assert ids(box, "v2") == "b" and missing(box) == {}
 
 
 def test_refusals_and_warnings(sandbox):
