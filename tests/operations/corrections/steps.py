@@ -1,0 +1,241 @@
+"""The steps of a sequence. Each returns whether it was reported as complete, or raises the product's refusal."""
+
+# SQL here contains only names that the test generates.
+# ruff: noqa: S608
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+from unittest.mock import patch
+
+from ratchet.errors import IllegalMove, NotRevisable
+from ratchet.operate import actions, gaps
+from ratchet.operate.deletion.erase import Erased, erase
+from ratchet.operate.deletion.erase_records import erase_records, summarize
+from ratchet.operate.kept import deletion
+from ratchet.operate.replays import plan, release, replay
+from ratchet.protocol import erasures
+from ratchet.protocol.compact import compact
+from tests.operations.specs import AUDIT
+from tests.proof.kept_records import maintain_kept
+from tests.proof.witness.chunks import ERASURES
+
+from . import assertions, specs
+from .deployment import Deployment
+from .reference import APPEND, BY_CUSTOMER, BY_DAY, ORDERS, REFUNDS, TOTALS, Order, kind_of, midnight
+
+COMPLETE, INCOMPLETE, REFUSED = OUTCOMES = ("complete", "incomplete", "refused")
+
+
+class Operator(Deployment):
+    def __init__(self, *arguments: Any):
+        super().__init__(*arguments)
+        self.former_customers: list[str] = []
+        """They have asked for an erasure, and send no more records."""
+        self.first_open_day = 0
+
+    def perform(self, step: str, *arguments: object) -> str:
+        """Take one step, compare all rows, and return the outcome."""
+        self.trace.append(f"operator.perform({', '.join(map(repr, (step, *arguments)))})")
+        try:
+            outcome = COMPLETE if getattr(self, step)(*arguments) else INCOMPLETE
+        except (IllegalMove, NotRevisable) as error:
+            outcome = REFUSED
+            self.trace.append(f"#   {error.code}: {error}")
+        self.observe()
+        assertions.check_rows(self.history, self.now)
+        return outcome
+
+    # Records
+
+    def _send(self, orders: tuple[Order, ...]) -> None:
+        numbered = enumerate(orders, len(self.history.orders))
+        self.history.late |= {offset for offset, order in numbered if order.paid < self.first_open_day}
+        self.history.orders += orders
+        self._append([specs.record(order, csv=self.code.csv) for order in orders])
+
+    def load(self, *orders: Order) -> bool:
+        self._send(orders)
+        errors = self.run_all()
+        assert len(self.history.orders) - 1 in self.history.processed, f"the records were not loaded: {errors}"
+        return not errors
+
+    def void(self, *orders: Order) -> bool:
+        self._send(orders)
+        actions.void(self._ledger, self.spec, self.prepare(), *AUDIT)
+        return not self.run_all()
+
+    def close_day(self) -> bool:
+        self.first_open_day += 1
+        return bool(self.close_periods(midnight(self.first_open_day) + timedelta(hours=1)))
+
+    def expire(self) -> bool:
+        """Let the oldest kept records expire, in the ledger and in Kafka."""
+        spec = self.spec.model_copy(update={"keep_records": timedelta(microseconds=1)})
+        before = self.kept_txids()
+        with patch.object(deletion, "BATCH_TRANSACTIONS", 1):
+            list(deletion.expire(self._ledger, spec, 0))
+        for txid in before - self.kept_txids():
+            self.log_start = max(self.log_start, max(self.history.offsets_of(txid)) + 1)
+        maintain_kept(self._ledger, self.spec, self.kafka())
+        return before != self.kept_txids()
+
+    def kept_txids(self) -> set[int]:
+        return {row["txid"] for row in self.select("select txid from ratchet.kept_manifests")}
+
+    def merge_deltas(self) -> bool:
+        return compact(self._ledger, self.spec) is not None
+
+    # Spec changes
+
+    def change(self, changes: dict[str, Any]) -> bool:
+        previous = self.code
+        self.migrate(replace(previous, **changes))
+        for sink in self.now.copies if previous.column != self.code.column else ():
+            self.warehouse.execute(f"alter table if exists {sink} rename {previous.column} to {self.code.column}")
+        return True
+
+    def add_sink(self, sink: str) -> bool:
+        return self.change({"sinks": (*self.code.sinks, sink)})
+
+    def accept_gap(self, sink: str) -> bool:
+        gaps.accept(self._ledger, self.spec, sink, *AUDIT)
+        self.history.partly_filled |= {sink} & self.now.wrong
+        return True
+
+    def reload_route(self, is_postponed: bool) -> bool:
+        """Start a new sink at the unread refunds. A postponed reload is rolled back before any commit."""
+        previous, name = self.code, f"{REFUNDS}_2"
+        self.change({"sinks": tuple(name if sink == REFUNDS else sink for sink in previous.sinks)})
+        self.history.withheld[name] = set(range(len(self.history.orders)))
+        if is_postponed:
+            self.migrate(previous)
+        return True
+
+    def remove_route(self) -> bool:
+        self.change({"sinks": tuple(sink for sink in self.code.sinks if kind_of(sink) != REFUNDS)})
+        actions.accept_loss(self._ledger, self.spec, self._topic, *AUDIT)
+        return True
+
+    # Revisions
+
+    def _accept_loss(self, *txids: int) -> None:
+        self.history.accepted_losses |= {(txid, replace(self.code, rate=1)) for txid in txids}
+        # The accepted loss may include a deletion.
+        self.history.deleted.clear()
+
+    def replay_one(self, txid: int, accept_loss: bool = False) -> bool:
+        """Replay a transaction, or load a voided one."""
+        replay.ask(
+            self._ledger, self.spec, txid, txid, *AUDIT, voided=True, accept_loss=accept_loss, offsets=self._topic
+        )
+        if accept_loss:
+            self._accept_loss(txid)
+        return not self.run_all()
+
+    def replay_stale(self, accept_loss: bool = False) -> bool:
+        with self._ledger.snapshot() as conn:
+            selected = plan.plan(conn, self.spec, plan.Selection(stale=True, accept_loss=accept_loss), self._topic)
+        result = plan.queue(self._ledger, self.spec, selected, *AUDIT, accept_loss=accept_loss)
+        self.trace += [f"#   {each}" for each in result.problems]
+        if accept_loss:
+            self._accept_loss(*selected.txids)
+        self.history.partly_filled |= {sink for sink, gap in self.now.accepted.items() if gap}
+        return not (self.run_all() or result.problems)
+
+    def release_letters(self, txid: int) -> bool:
+        release.ask(self._ledger, self.spec, txid, txid, "", *AUDIT)
+        return not self.run_all()
+
+    def backfill(self, day: int) -> bool:
+        first = len(self.snapshots) - 1
+        outcome = self.run_backfill(day)
+        self.trace.append(f"#   {' '.join(outcome.lines)}")
+        self.observe()
+        if outcome.succeeded:
+            assertions.check_backfilled(self.history, self.code, day, self.now)
+            self.compared["changed dates"] += assertions.check_dates(outcome.lines, self.snapshots[first:])
+        return not self.run_all() and outcome.succeeded
+
+    # Erasures
+
+    def erase_customer(self, customer: str, disturbance: str | None = None) -> bool:
+        """Erase kept records. The first replay can be "cancelled", or "postponed" until after the others."""
+        before = self.now
+        self.former_customers.append(customer)
+        topics = {"_topic": f"{ORDERS},{REFUNDS}"} if self.code.routed else {}
+        result, erased = self._erase_records({self.code.column: customer, **topics})
+        assertions.check_selected(self.history, self.code, customer, erased)
+        if is_complete := self._finish_erasure(result, disturbance):
+            assertions.check_erased(self.history, customer, before, self.now)
+            self.compared["erased customers"] += any(row.customer == customer for row in before.rows[APPEND])
+        return is_complete
+
+    def erase_kafka_key(self, key: str) -> bool:
+        result, erased = self._erase_records({"_key": key, "_topic": ORDERS})
+        assert all(self.history.orders[offset].id == key for offset in erased), f"{erased} have other keys"
+        return self._finish_erasure(result, None)
+
+    def _erase_records(self, conditions: dict[str, str]) -> tuple[Erased, set[int]]:
+        history = self.history
+        # Without the lookup, the search cannot run the transform.
+        endpoints = self._endpoints if len(history.orders) % 2 else {}
+        result = erase_records(self._ledger, self.spec, conditions, *AUDIT, endpoints=endpoints)
+        self.trace += [f"#   {line}" for line in summarize(result)]
+        erased = {row["offset"] for row in self.select(ERASURES)} - history.erased
+        assert len(erased) == sum(result.rows.values()), f"the records {erased} were erased, but not in {result}"
+        history.erased |= erased
+        for sink, gap in self.now.gaps.items():
+            history.deleted[sink] |= assertions.deleted_records(history, sink, gap, only_received=True)
+        return result, erased
+
+    def _finish_erasure(self, result: Erased, disturbance: str | None) -> bool:
+        before, history, announced = self.now, self.history, set(result.stale)
+        if any("lookup" in warning for warning in result.warnings):
+            outdated = {history.txids[at] for at, code in history.processed.items() if code.rate != self.code.rate}
+            announced |= outdated.intersection(result.replays)
+        for txid in result.replays[:1] if disturbance else ():
+            replay.cancel_each(self._ledger, self.spec, [txid], *AUDIT)
+            if disturbance == "postponed":
+                replay.ask(self._ledger, self.spec, txid, txid, *AUDIT)
+        self.run_all()
+        self.maintain()
+        self.observe()
+        assertions.check_other_rows(history, before, self.now, announced)
+        return not (result.problems or self.pending())
+
+    def pending(self) -> list[str]:
+        with self._ledger.snapshot() as conn:
+            return [each.message for each in erasures.pending(conn, ORDERS, self.spec)]
+
+    def erase_from_sink(self, sink: str, value: str) -> bool:
+        """Erase a key of a keyed sink, or a customer's rows from an Append and its destination."""
+        history, column = self.history, self.code.column if _is_erased_by_customer(sink) else "id"
+        erase(self._ledger, self.spec, sink, {column: value}, *AUDIT)
+        if kind_of(sink) == APPEND:
+            self.warehouse.execute(f"delete from {sink} where {column} = %s", [value])
+        for offset in filter(history.is_loaded, history.processed):
+            order = history.orders[offset]
+            is_match = value == (order.id if column == "id" else history.processed[offset].customer_of(order))
+            if is_match and history.txids[offset] not in self.now.gaps[sink]:
+                history.withheld[sink].add(offset)
+        self.maintain()
+        self.compared["erased keys"] += kind_of(sink) not in (APPEND, REFUNDS)
+        return True
+
+    def remaining_rows(self, customer: str) -> list[tuple[str, str]]:
+        """Return the arguments with which `erase_from_sink` removes a customer's visible rows."""
+        return sorted(
+            {
+                (sink, customer if _is_erased_by_customer(sink) else row.id)
+                for sink, rows in self.now.rows.items()
+                for row in rows
+                if row.customer == customer and kind_of(sink) not in (BY_DAY, TOTALS)
+            }
+        )
+
+
+def _is_erased_by_customer(sink: str) -> bool:
+    return kind_of(sink) in (APPEND, REFUNDS, BY_CUSTOMER)
