@@ -234,13 +234,14 @@ class Deployment(ExitStack):
             self.observe()
         return outcome
 
-    def stale_txids(self) -> set[int]:
+    def stale_txids(self, *, with_gaps: bool = True) -> set[int]:
         rows = self.query("select * from ratchet.transactions where state = 'COMMITTED' order by revision")
         stale: dict[int, bool] = {}
         for row in (row for row in rows if not any("repair" in each for each in (row["applied"] or {}).values())):
             was_stale = row["releases"] is not None and stale[row["txid"]]
             stale[row["txid"]] = was_stale or row["code_hash"] != self.spec.code_hash
-        return set(filter(stale.get, stale))
+        sinks = self.oracle.written_sinks().values() if with_gaps else ()
+        return {txid for txid in stale if stale[txid] or any(txid in sink.accepted - sink.loaded for sink in sinks)}
 
     def commit(self, claim: Claim, deliveries: int | None = None) -> bool:
         """Run the commit task, which dies after that many `deliveries`. Returns whether it committed and survived."""
@@ -267,12 +268,12 @@ class Deployment(ExitStack):
                 if claim is None or not self.commit(claim, deliveries):
                     return
 
-    def _commits(self) -> dict[tuple[int, int], bool]:
+    def _commits(self) -> dict[tuple[int, int], dict[str, Any]]:
         rows = self.query(
-            "select txid, revision, releases from ratchet.transactions where state = 'COMMITTED' "
+            "select txid, revision, releases, applied from ratchet.transactions where state = 'COMMITTED' "
             "order by committed_at, txid"
         )
-        return {(row["txid"], row["revision"]): row["releases"] is not None for row in rows}
+        return {(row["txid"], row["revision"]): row for row in rows}
 
     def observe(self) -> None:
         """Tell the oracle about new commits, deliveries and accepted losses."""
@@ -291,10 +292,11 @@ class Deployment(ExitStack):
                 if db.lost.get((row["partition"], offset)) != row["txid"]:
                     self.oracle.lose(row["txid"], (row["partition"], offset))
         deliver()
-        for (txid, revision), is_release in self._commits().items():
+        for (txid, revision), row in self._commits().items():
             # The replay of a voided transaction also marks the original as committed.
             if (txid, revision) not in db.commits and (revision or txid not in db.voided):
-                self.oracle.commit(txid, revision, is_release)
+                db.written[txid, revision] = set(row["applied"] or ())
+                self.oracle.commit(txid, revision, row["releases"] is not None)
         deliver()
         rows = self.query(
             "select coalesce((select txid from ratchet.heads), 0) as head, compacted, pruned, paused_behind, "

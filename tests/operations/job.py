@@ -62,10 +62,13 @@ def job_outputs(
     ]
     endpoints = {"warehouse": Endpoint(site.warehouse_url, extra={"sinks": [*oracle.written_sinks()]})}
     lost = [at for at in positions if work.baseline and oracle.loses_note(txid, at)]
+    # A dead letter's note counts too, if any earlier format of its transaction read it.
+    letters = [row for row, at in zip(rows, positions, strict=True) if row and not oracle.db.committed.get(at)]
+    unread = [row for row in letters if row.note and oracle.db.note_field(row) not in oracle.db.note_fields]
     try:
         check_losses(spec, work, _with_metadata(batch_of(messages), positions, rows), endpoints)
     except ReplayLoss as error:
-        assert lost, f"a replay that loses nothing was stopped: {error}"
+        assert lost or unread, f"a replay that loses nothing was stopped: {error}"
         raise
     assert not lost, f"the replay of transaction {txid} loses the notes of {lost}"
     outputs = outputs_of(spec, messages, work.txn_time, None, endpoints, None, work, tally)

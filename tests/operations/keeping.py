@@ -1,7 +1,7 @@
 """The steps of a pipeline with `keep_records` and `event_time`.
 
-Each job first reads and keeps its records with the product's code, and they must equal those that were produced. It
-then processes the revision's values at their positions, like the jobs of other sequences.
+Each job first reads and keeps its records with the product's code, and they must equal those that were produced. Their
+values are the same in every revision; the package `corrections` changes the code that processes them.
 """
 
 from __future__ import annotations

@@ -32,6 +32,10 @@ class KeepingOracle(Oracle):
     def is_malformed(self, position: Position) -> bool:
         return record(self.db.salt, 0, position) is None
 
+    def values(self, revision: int, position: Position, *, may_be_bad: bool) -> Row | None:
+        """Every revision gets the kept values, because erasures and scans compare those with the sinks."""
+        return record(self.db.salt, 0, position)
+
     def is_readable(self, txid: int) -> bool:
         return txid in self.kept.txids or (super().is_readable(txid) and txid not in self.kept.erased.values())
 
@@ -127,7 +131,7 @@ class KeepingOracle(Oracle):
     def must_backfill(self, txid: int, day: int) -> bool:
         if not self.kept.has_event_time:
             return spans_day(self.records_of(txid), day)
-        rows = [at for at in self.records_of(txid) if self.db.committed.get(at) and not self.is_malformed(at)]
+        rows = [at for at in self.records_of(txid) if self.db.committed.get(at)]
         return day in map(event_day, rows)
 
     def may_backfill(self, txid: int, day: int) -> bool:

@@ -223,6 +223,10 @@ class Database:
     loaded_with: dict[int, tuple[str, ...]] = field(default_factory=dict)
     """The `note_fields` of each transaction's last load or replay."""
     accepted_losses: set[int] = field(default_factory=set)
+    fills: set[int] = field(default_factory=set)
+    """The transactions that `replay --stale` has selected."""
+    written: dict[tuple[int, int], set[str]] = field(default_factory=dict)
+    """The sinks that the history lists for each commit."""
     log_start: list[int] = field(default_factory=lambda: [0] * len(CUSTOMERS))
     """The offsets below which Kafka has deleted the records."""
     lost: dict[Position, int] = field(default_factory=dict)
@@ -327,10 +331,6 @@ class Oracle:
     def records_of(self, txid: int) -> list[Position]:
         return [position for position in self.db.plans[txid] if position not in self.db.kept.erased]
 
-    def has_undecodable_rows(self, txid: int) -> bool:
-        """Whether a simulated fix has loaded a record that the real format rejects, so that a scan cannot date it."""
-        return any(self.db.committed.get(at) and record(self.db.salt, 0, at) is None for at in self.records_of(txid))
-
     def may_backfill(self, txid: int, day: int) -> bool:
         return spans_day(self.db.plans[txid], day)
 
@@ -423,12 +423,15 @@ class Oracle:
         row = db.committed.get(position) and db.sources[position]
         return bool(row and row.note) and db.note_field(row) in set(db.loaded_with[txid]) - set(db.note_fields)
 
+    def values(self, revision: int, position: Position, *, may_be_bad: bool) -> Row | None:
+        return record(self.db.salt, revision, position, may_be_bad=may_be_bad)
+
     def process(self, txid: int, revision: int, is_release: bool, position: Position, *, may_lose: bool) -> Row | None:
         """Return a record's values for a job. A repair uses the code that was committed."""
         db, is_wide = self.db, any(sink.is_wide for sink in self.db.sinks.values())
         # The check for losses decodes a loaded record with its earlier declaration, which must still accept it.
         is_compared = not may_lose and db.sources.get(position)
-        row = record(db.salt, revision, position, may_be_bad=not is_compared)
+        row = self.values(revision, position, may_be_bad=not is_compared)
         if not is_release and self.repairs(txid):
             row = db.sources[position]
         elif row and is_wide and not is_compared:
@@ -476,18 +479,35 @@ class Oracle:
         rows = [row._replace(txid=txid) for row in records.values() if row]
         self._audit(-1)
         replaces = revision > 0 and not is_release
-        changes = {name: self._apply(name, txid, replaces, rows, is_release) for name in self.declared_sinks()}
+        skipped = self._skipped(txid, revision, was_loaded) if revision else set()
+        sinks = {name: sink for name, sink in self.declared_sinks().items() if (sink.parent or name) not in skipped}
+        changes = {name: self._apply(name, txid, replaces, rows, is_release) for name in sinks}
         self._audit(+1)
         for sink in db.sinks.values() if is_release or txid in db.kept.outdated else ():
             if not sink.declared and txid in sink.loaded:
                 sink.loaded, sink.accepted = sink.loaded - {txid}, sink.accepted - {txid}
-        for sink in () if is_release else self.written_sinks().values():
-            is_fill = was_loaded and txid in self.unaccepted(sink)
-            sink.loaded.add(txid)
+        for name in skipped:
+            db.sinks[name].accepted.add(txid)
+        for sink in (each for each in sinks.values() if not each.parent):
+            is_fill = was_loaded and not is_release and txid in self.unaccepted(sink)
+            sink.loaded |= set() if is_release else {txid}
+            is_fill |= bool(rows) and txid <= max(self.unaccepted(sink), default=0)
             sink.is_partly_filled = (sink.is_partly_filled or is_fill) and bool(self.unaccepted(sink))
         if db.links:
             kind = "release" if is_release else "replay" if revision else "load"
             db.log.append({name: replace(change, kind=kind) for name, change in changes.items()})
+
+    def _skipped(self, txid: int, revision: int, was_loaded: bool) -> set[str]:
+        """Return the sinks that a revision reports as left alone, which only an accepted gap justifies."""
+        skipped = self.written_sinks().keys() - self.db.written[txid, revision]
+        for name, sink in self.written_sinks().items():
+            has_rows = any(row.txid == txid for row in sink.inputs)
+            gap = sink.accepted - sink.loaded if sink.kind in KEYED and not has_rows else set()
+            if name in skipped:
+                assert txid in gap or (not was_loaded and txid < max(gap, default=0)), f"{name} has missed {txid}"
+            else:
+                assert txid not in gap or txid in self.db.fills, f"nobody asked to fill the accepted gap of {name}"
+        return skipped
 
     def _audit(self, sign: int) -> None:
         for row in self.db.sinks[AUDITED].rows() if self.db.committer else ():

@@ -54,8 +54,8 @@ def preview_replay(operator: Operator, txid: int, **options: bool) -> Preview:
         with operator.ledger.snapshot() as conn:
             selection = replay_plan.Selection(txids=range(txid, txid + 1), **options)
             plan = replay_plan.plan(conn, operator.spec, selection, operator.kafka_offsets)
-        if any(operator.db.log_start) and not plan.txids:
-            # Only the plan asks Kafka for its offsets.
+        if (any(operator.db.log_start) or selection.stale) and not plan.txids:
+            # Only the plan asks Kafka for its offsets, and leaves out stopped replays.
             return txid, plan.problems
         (result,) = replay_diff.differences(operator.ledger, operator.spec, reprocess, txid, txid, **options)
         assert bool(plan.txids) != isinstance(result, tuple), f"the dry run contradicts itself: {plan} and {result}"
@@ -107,6 +107,8 @@ def check_committed(preview: Preview, oracle: Oracle) -> None:
         before, after = _delta(preview.before.sinks[name], txid), _delta(sink, txid)
         if result.repairs:
             assert before == after, f"the dry run announced a repair, but {name} changed"
+        elif name not in differences and sink.kind != DIRECT:
+            assert before == after, f"the dry run omits {name}, which changed"
         elif sink.kind == DIRECT:
             assert name in result.not_compared, f"the dry run omits {name} silently"
         else:

@@ -408,7 +408,8 @@ class Operator(Deployment):
         if self.db.requests:
             self.run()
         stale, before = self.stale_txids(), set(self.db.commits)
-        previews = [preview_replay(self, txid) for txid in sorted(stale) if self.dry_runs]
+        self.db.fills |= stale
+        previews = [preview_replay(self, txid, stale=True) for txid in sorted(stale) if self.dry_runs]
         result = self._command(self.queue_selection, self.spec, replay_plan.Selection(stale=True), may_refuse=False)
         queued = {*result.txids, *result.before}
         # A replay that has stopped to keep values is not repeated with the same code.
@@ -440,7 +441,6 @@ class Operator(Deployment):
             requested |= covered
             is_limited = self.progress.pruned or self.db.lost or self.progress.paused_behind is not None
             is_limited = is_limited or not all(map(self.can_revise, self.db.kept.unmeasured))
-            is_limited = is_limited or any(map(self.oracle.has_undecodable_rows, self.db.kept.unmeasured))
             may_fail = is_limited or self._run_may_fail() or not all(link.attached for link in self.db.links.values())
             unsafe, earlier = {txid for txid in covered if not self._may_fill(txid)}, begun | self.db.commits
             with self._refusal(may_fail):
@@ -459,7 +459,9 @@ class Operator(Deployment):
 
     def _check_backfilled(self, covered: set[int], fresh: set[int]) -> None:
         assert not self.oracle.unfinished() + self.oracle.unplanned(), "the backfill left records uncommitted"
-        old = set(filter(self.can_revise, covered - fresh)) | (covered & self.stale_txids())
+        # Without a transform, the code version determines the rows.
+        old = {txid for txid in covered - fresh if self.db.variant.enriched or self.can_revise(txid)}
+        old |= covered & self.stale_txids(with_gaps=False)
         assert not old, f"the backfill succeeded without replaying {old}"
         for store in self.declared_stores():
             missing = covered & fresh & {change.txid for change in self.oracle.backlog(store)}

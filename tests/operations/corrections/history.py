@@ -55,6 +55,7 @@ class History:
                 self.processed[offset] = code
 
     def expected(self, sink: str, codes: Mapping[int, Code], without_txids: set[int]) -> Counter[Row]:
-        omitted = self.late | self.withheld[UPSERT if sink == TOTALS else sink]
+        parent = UPSERT if sink == TOTALS else sink
+        omitted = self.late | self.withheld[parent] | (self.deleted[parent] & self.erased)
         offsets = (offset for offset in codes if offset not in omitted and self.txids[offset] not in without_txids)
         return Counter(load(sink, ((offset, self.orders[offset], codes[offset]) for offset in offsets)))

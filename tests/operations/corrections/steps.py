@@ -18,7 +18,6 @@ from ratchet.operate.kept import deletion
 from ratchet.operate.replays import plan, release, replay
 from ratchet.protocol import erasures
 from ratchet.protocol.compact import compact
-from tests.operations.specs import AUDIT
 from tests.proof.kept_records import maintain_kept
 from tests.proof.witness.chunks import ERASURES
 
@@ -26,6 +25,8 @@ from . import assertions, specs
 from .deployment import Deployment
 from .reference import APPEND, BY_CUSTOMER, BY_DAY, ORDERS, REFUNDS, TOTALS, Order, kind_of, midnight
 
+AUDIT = "requested", "operator"
+"""The reason and the user of every command."""
 COMPLETE, INCOMPLETE, REFUSED = OUTCOMES = ("complete", "incomplete", "refused")
 
 
@@ -124,7 +125,8 @@ class Operator(Deployment):
     def _accept_loss(self, *txids: int) -> None:
         self.history.accepted_losses |= {(txid, replace(self.code, rate=1)) for txid in txids}
         # The accepted loss may include a deletion.
-        self.history.deleted.clear()
+        for offsets in self.history.deleted.values():
+            offsets &= self.history.erased
 
     def replay_one(self, txid: int, accept_loss: bool = False) -> bool:
         """Replay a transaction, or load a voided one."""
