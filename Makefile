@@ -93,8 +93,9 @@ model: install  ## check every interleaving of the protocol model with Spin (Deb
 simulate: install  ## run the ledger code under random interleavings and crashes; SCHEDULES=20000 SEED=7 JOBS=2
 	@$(PY) -m tests.proof.simulate $(if $(SCHEDULES),--schedules $(SCHEDULES)) $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS))
 
-operations: install  ## run 300 random sequences of operator commands
+operations: install  ## run 300 random sequences of operator commands, and 300 of corrections
 	@$(PY) -m tests.operations --sequences 300 --steps 30 --jobs 2
+	@$(PY) -m tests.operations.corrections --jobs 2
 
 faults: install  ## kill each process at each step, and inject server faults (SEED=1 PART=1/4, or POINT=… for one)
 	@status=0; $(PY) -m tests.proof.points || status=1; test -n "$(POINT)" || $(PY) -m tests.proof.faults || status=1; exit $$status

@@ -91,7 +91,7 @@ def test_last_step_has_its_outcome(postgres, name):
         finish(operator)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("seed", [4, 1, 3])
 def test_random_sequence_keeps_the_promises(postgres, tmp_path, seed):
     result = run_sequence(Servers(tmp_path, postgres.ledger_url), 20, seed)
