@@ -12,8 +12,8 @@ PLANTS = [
     bug(
         "First keeps the latest transaction's row",
         "sinks/first.py",
-        "deltas.c[name] for name in (TXID.name, *_ORDER)",
-        "deltas.c[name].desc() for name in (TXID.name, *_ORDER)",
+        "rows.c[name] for name in (TXID.name, *_ORDER)",
+        "rows.c[name].desc() for name in (TXID.name, *_ORDER)",
     ),
     bug(
         "First sends duplicates to destinations",

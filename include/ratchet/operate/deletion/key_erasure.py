@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, Table, Text, cast, func, select
@@ -77,7 +78,8 @@ class KeyErasure:
         sums = self._delete_deltas(txids)
         shown = (cast(table.c[each.name], Text).label(each.name) for each in self.sink.declared)
         deleted = conn.execute(table.delete().where(*self._is_key(table)).returning(*shown)).mappings().first()
-        row = {str(name): str(WITHHELD) if self.spec.private else value for name, value in (deleted or {}).items()}
+        names = [each.name for each in self.sink.declared]
+        row = {name: str(WITHHELD) if self.spec.private else deleted[name] for name in names if deleted}
         if sums or row:
             self._update_dependents(reason, who)
         markers = [txid for txid, _ in conn.execute(versions)]
@@ -88,7 +90,7 @@ class KeyErasure:
     def _order(self) -> str | None:
         return self.sink.order if isinstance(self.sink, Upsert) else None
 
-    def _value(self, name: str) -> ColumnElement[object]:
+    def _value(self, name: str) -> ColumnElement[Any]:
         column, text = self.sink.target.c[name], self.key[name]
         return sa.null() if text == NULL and column.nullable else cast(sa.literal(text), column.type)
 

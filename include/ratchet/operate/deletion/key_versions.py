@@ -15,10 +15,10 @@ from ratchet.ledger.requests import among
 from ratchet.operate.deletion.record_keys import TextRows, Versioned, version_columns
 from ratchet.operate.deletion.record_search import Location
 from ratchet.protocol.applied import voted_of
-from ratchet.protocol.remaining_rows import LOCATION, at_locations
+from ratchet.protocol.remaining_rows import LOCATION, Query, at_locations
 from ratchet.sinks.keys import same_keys
 from ratchet.sinks.planning import lookup, opaque
-from ratchet.sinks.types import DELETED, sql_type
+from ratchet.sinks.types import DELETED
 from ratchet.sinks.upsert import Upsert
 
 Key = tuple[str | None, ...]
@@ -44,15 +44,18 @@ def read(
 ) -> Iterator[tuple[Key, list[Version]]]:
     """Yield the keys of these records and rows, each with its versions. The winner is the first."""
     deltas, keys, columns = sink.delta, sink.key_names, version_columns(sink)
-    arrays = {c: func.unnest(cast(recomputed[c.name], ARRAY(Text))) for c in columns}
-    computed = select(*(cast(values, sql_type(c.type)).label(c.name) for c, values in arrays.items())).cte("computed")
+    delta_columns = {each.name: deltas.c.get(each.name, sa.false()) for each in columns}
+    arrays = {name: func.unnest(cast(recomputed[name], ARRAY(Text))) for name in delta_columns}
+    computed = select(*(cast(arrays[name], each.type).label(name) for name, each in delta_columns.items())).cte(
+        "computed"
+    )
     touched = sa.union(
         select(*deltas.c[*keys]).where(has_value, deltas.c._txid <= head),
         select(*at_locations(select(*deltas.c[*keys, *LOCATION]), locations).subquery().c[*keys]),
         select(*computed.c[*keys]),
     ).cte("touched")
     stored = select(
-        *(deltas.c.get(each.name, sa.false()).label(each.name) for each in columns),
+        *(each.label(name) for name, each in delta_columns.items()),
         func.coalesce(has_value, False).label("_has_value"),
         sa.true().label("_is_stored"),
     ).where(opaque(deltas.c._txid) <= head)
@@ -65,7 +68,10 @@ def read(
     rows = select(both, number.label("_number"), is_recomputed.label("_is_recomputed")).subquery("versions")
     flags = rows.c[DELETED.name, "_has_value", "_is_stored", "_is_recomputed"]
     query = select(*rows.c[LOCATION], *flags, *(cast(each, Text).label(None) for each in rows.c[*keys]))
-    query = query.where(rows.c._number == 1).order_by(*rows.c[*keys], *sink.precedence(rows))
+    return _by_key(conn, query.where(rows.c._number == 1).order_by(*rows.c[*keys], *sink.precedence(rows)))
+
+
+def _by_key(conn: Connection, query: Query) -> Iterator[tuple[Key, list[Version]]]:
     result = map(list, conn.execute(query, execution_options={"yield_per": 10_000}))
     for key, versions in groupby(result, key=lambda row: tuple(row[7:])):
         yield key, [Version(Location(*row[:3]), *row[3:7]) for row in versions]

@@ -1,5 +1,8 @@
 """Chooses the declarations with which an erasure reads a transaction's kept records."""
 
+# PyArrow has no type annotations.
+# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false, reportUnknownArgumentType=false
+
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence

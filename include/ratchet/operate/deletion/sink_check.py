@@ -21,6 +21,7 @@ from ratchet.operate.deletion.record_conditions import sql_text
 from ratchet.operate.deletion.record_keys import Versioned
 from ratchet.operate.deletion.record_search import Location, Search
 from ratchet.operate.snapshot.versions import summaries
+from ratchet.protocol import sink_gaps
 from ratchet.protocol.applied import voted_of
 from ratchet.protocol.remaining_rows import LOCATION, at_locations, existing
 from ratchet.sinks import comparison
@@ -119,8 +120,10 @@ class SinkCheck:
         values = self._values(sink) if is_relevant and not sink.is_direct else {}
         result = Findings(sink, tuple(values), is_relevant and not values and bool(self._coverage.unreachable))
         if isinstance(sink, Versioned):
+            state = self._conn, self._spec, self._search.line
+            skipped = {txid for txid in self._coverage.to_queue if sink.name in sink_gaps.skipped_sinks(*state, txid)}
             for key, versions in self._versions(sink, _has_values(sink.delta, values)):
-                self._check_key(result, key, versions, ignored)
+                self._check_key(result, key, [each for each in versions if each.at.txid not in skipped], ignored)
         elif isinstance(sink, Keyed):
             result.remaining = self._totals(sink, values, ignored | self._coverage.replayed)
         elif isinstance(sink, Kept):
