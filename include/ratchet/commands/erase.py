@@ -50,7 +50,6 @@ def erase(
     from ratchet.operate.deletion.erase import erase as run
     from ratchet.operate.deletion.erase_direct import record_deletion
     from ratchet.operate.deletion.remaining_copies import kept_records_name
-    from ratchet.sinks.lookup import all_sinks_of
     from ratchet.spec.loading import load_pipeline
 
     spec, why, values = load_pipeline(name), parse_reason(reason), parse_conditions(key)
@@ -58,7 +57,7 @@ def erase(
         _erase_records(spec, values, why, ask=not yes, dry_run=dry_run, as_json=as_json)
         return
     if not (yes or dry_run):
-        if not deleted and any(each.name == sink and each.key_columns for each in all_sinks_of(spec)):
+        if not deleted and any(each.name == sink and each.key_columns for each in spec.sinks):
             with ledger_of_environment() as ledger:
                 plan = run(ledger, spec, sink, values, why, who(), dry_run=True)
             print_lines(describe_key(plan), err=True)
