@@ -29,6 +29,7 @@ from ratchet.operate.verification.gaps import verify_gaps
 from ratchet.operate.verification.kept import verify_kept
 from ratchet.operate.verification.limits import changed_checks
 from ratchet.operate.verification.masking import masked_sum
+from ratchet.protocol import code_versions, sink_gaps
 from ratchet.protocol.applied import are_applied, last_committed, voted
 from ratchet.protocol.delivery.deliver import Open, no_connections
 from ratchet.protocol.votes import work_as_committed
@@ -171,14 +172,19 @@ def recompute(
         with ledger.snapshot() as conn:
             erased = record_erasures.outdated(conn, spec.name, *span)
             erased |= record_erasures.unreadable(conn, spec.name, *span)
+            missing = sink_gaps.missing_txids(conn, spec, line) if line else {}
+            c = transactions.c
+            query = select(c.txid, c.revision).where(*are_applied(spec.name, *span), ~code_versions.is_current(spec))
+            outdated = {(txid, revision) for txid, revision in conn.execute(query)}
         for parts, work, kept in _committed(ledger, spec, *span):
             if parts[0].txid in erased:
                 omitted["records were erased"].add(parts[0].txid)
                 continue
             where = f"transaction {parts[0].txid}"
             other = next((part.code_hash for part in parts if part.code_hash != spec.code_hash), None)
-            if other:
-                say(f"{where} was committed with code version {other}, not {spec.code_hash}: not recomputed")
+            if other or any((part.txid, part.revision) in outdated for part in parts):
+                code = f"code version {other}, not {spec.code_hash}" if other else "other imported modules"
+                say(f"{where} was committed with {code}: not recomputed")
                 omitted["the code has changed"].add(parts[0].txid)
                 continue
             changed = changed_checks(spec, parts)
@@ -221,7 +227,9 @@ def recompute(
                 omitted[f"rows of {name} were compacted, expired or erased"].add(parts[0].txid)
             for name, there in kept.items():
                 anew = given.get(name, NOTHING)
-                if spec.source.compacted and anew[0] < there[0] and not any(each.kept for each in work):
+                if parts[0].txid in missing.get(name, ()):
+                    omitted[f"{name} has a gap"].add(parts[0].txid)
+                elif spec.source.compacted and anew[0] < there[0] and not any(each.kept for each in work):
                     # Of a key's records in a range the last one goes last, so what is left of a delta is as it was.
                     say(f"{where}: {name} not recomputed: compaction has removed some of its records")
                     omitted[f"Kafka has compacted records of {name}"].add(parts[0].txid)

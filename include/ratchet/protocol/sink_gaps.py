@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
-from sqlalchemy import Connection, Text, cast, select, update
+from sqlalchemy import Connection, Text, cast, exists, select, update
 
 from ratchet.ledger import gaps
 from ratchet.ledger.gaps import Acceptance, Gap, GapCause
@@ -82,7 +82,7 @@ def skipped_sinks(conn: Connection, spec: Pipeline, line: Line, txid: int) -> tu
     return tuple(
         sink.name
         for sink in sinks
-        if sink.name in excluded and not conn.scalar(select(sink.rows_of(spec.name, txid).exists()))
+        if sink.name in excluded and not conn.scalar(select(exists().where(sink.delta.c._txid == txid)))
     )
 
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable
+from typing import Any, cast
 
 from alembic.ddl.impl import DefaultImpl
 from sqlalchemy import Column
@@ -10,7 +11,7 @@ from sqlalchemy import Column
 
 def keep_gap_step(impl: DefaultImpl) -> None:
     """Make this migration run ignore the `drop_column` of revision 0015, whose file must not change."""
-    original = impl.drop_column
+    original = cast("Callable[..., None]", impl.drop_column)  # pyright: ignore[reportUnknownMemberType]: untyped **kw
 
     def drop_column(table_name: str, column: Column[Any], **options: Any) -> None:
         if (table_name, column.name) != ("destinations", "gap_step"):
