@@ -87,6 +87,9 @@ def _remedies(operator: Operator, error: RatchetError) -> list[partial]:
         # The next run processes an aborted transaction again, and passes over a revision that was given up.
         r" is aborted: |the previous result remains|no dead letters were released": lambda _: [],
     }
+    if "Both fields occur" in message:
+        # Here the field was renamed, so the first remedy does not apply.
+        del phrases[_COMMAND]
     if "To fill it regardless" in message:
         return _command(operator, re.search(_COMMAND, message)[1])
     matches = [match for phrase in phrases if (match := re.search(phrase, message, re.IGNORECASE))]

@@ -35,7 +35,7 @@ from .job import check_retained, with_times
 from .kept_oracle import EXPIRED, OFF, KeepingClosingOracle, KeepingOracle
 from .oracle import Kept
 from .periods import ClosingOperator
-from .records import Position
+from .records import Position, is_deletion
 from .routed import PARTITION, RoutedOperator
 from .servers import Servers
 from .specs import AUDIT, NAME
@@ -201,16 +201,20 @@ class KeepingOperator(Operator):
 
     def erase_records(self, conditions: dict[str, str]) -> bool:
         kept, oracle, before = self.kept, self.oracle, set(self.kept.erased)
-        matches, shielding = oracle.matches(conditions), oracle.shielding()
+        matches = oracle.matches(conditions)
         txids = {*matches.values(), *oracle.unreplayed()}
         may_refuse = kept.damaged or not (kept.txids and oracle.is_revisable() and all(map(self.can_revise, txids)))
+        sinks = oracle.written_sinks().values()
+        clears_notes = any(row.note and row.txid in txids for sink in sinks if not sink.has_note for row in sink.inputs)
+        may_refuse = may_refuse or clears_notes
         # The command queues the stopped replays of earlier erasures again.
         self.db.requests += [(txid, False) for txid in sorted(oracle.unreplayed())]
         with patch.object(self, "_conditions", conditions):
             result = self._command(erase_records, self.spec, conditions, *AUDIT, may_refuse=may_refuse)
             self.observe()
         erased, remaining = kept.erased.keys() - before, matches.keys() - kept.erased
-        assert remaining <= shielding | oracle.shielding(), f"the erasure left the records {remaining}"
+        is_listed = any("kept deletion" in copy.location for copy in result.copies)
+        assert all(is_listed and is_deletion(oracle.source(at)) for at in remaining), f"the erasure left {remaining}"
         if not self._interruption:
             assert sum(result.rows.values()) == len(erased), f"{len(erased)} records were erased, but not in {result}"
             assert result.problems or kept.unreplayable.isdisjoint(result.rows), "an incomplete erasure is not reported"
@@ -226,8 +230,9 @@ class KeepingOperator(Operator):
             assert not (pending := self._pending()), f"the erasure never completes: {pending}"
 
     def _pending(self) -> list[erasures.Pending]:
+        """List the replays and deliveries that erasures await. The package `corrections` checks the remaining rows."""
         with self.ledger.snapshot() as conn:
-            return erasures.pending(conn, NAME, self.spec)
+            return [each for each in erasures.pending(conn, NAME, self.spec) if "erased customer" not in each.message]
 
     # Comparison
 

@@ -102,18 +102,18 @@ class KeepingOracle(Oracle):
 
         return {at: txid for at, txid in self.kept_positions().items() if is_match(at)}
 
-    def shielding(self) -> set[Position]:
-        """Return the deletions that an erasure may leave, because they hide a row that remains."""
-        return {
-            deletion[1:3]
-            for sink in self.written_sinks().values()
-            for deletion in filter(is_deletion, sink.inputs if sink.kind.startswith("Upsert") else ())
-            if any(row.customer == deletion.customer and not is_deletion(row) for row in sink.inputs)
-        }
+    def keep_deleted(self) -> None:
+        """Note the erased rows that an erased deletion hides, which no order of the replays may show again."""
+        for sink in (each for each in self.written_sinks().values() if each.kind.startswith("Upsert")):
+            erased, keys = [row for row in sink.inputs if row[1:3] in self.kept.erased], set()
+            for row in sorted(erased, key=lambda row: (sink.kind != "Upsert" and row.amount, row), reverse=True):
+                keys |= {row.customer} if is_deletion(row) else set()
+                sink.deleted |= {row} if row.customer in keys else set()
 
     def erase(self, txid: int, position: Position) -> None:
         self.kept.erased[position] = txid
         self.kept.outdated.add(txid)
+        self.keep_deleted()
         self.kept.fenced |= {(txid, revision) for revision, at in self.db.processed if at in self.db.plans[txid]}
 
     def holders(self) -> list[str]:

@@ -54,6 +54,8 @@ class Sink:
     inputs: list[Row] = field(default_factory=list)
     removed: set[Row] = field(default_factory=set)
     """Erased and expired rows."""
+    deleted: set[Row] = field(default_factory=set)
+    """Rows that stay hidden, although an erasure removes their deletion."""
     parent: str | None = None
     recomputed: set[object] = field(default_factory=set)
     """The keys of totals that a migration has changed, which the next commit delivers."""
@@ -76,7 +78,7 @@ class Sink:
         groups: dict[object, list[Row]] = {}
         for row in self.inputs:
             groups.setdefault(self.key(row), []).append(row)
-        return [state for rows in groups.values() if (state := KEYED[self.kind][1](rows))]
+        return [state for state in map(KEYED[self.kind][1], groups.values()) if state and state not in self.deleted]
 
 
 @dataclass

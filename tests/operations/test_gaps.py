@@ -47,6 +47,17 @@ def test_gap_of_a_later_sink_survives_pruning(operator):
     assert operator.reported_gaps() == {Entry("sink_1", "added", 1, True)}
 
 
+def test_only_a_stale_replay_fills_an_accepted_gap(operator):
+    apply(operator, ("deploy", [("Append", None)]), LOAD, ("add_sink", "Totals of Upsert", "Table"), ("release", 1))
+    assert operator.reported_gaps() == {Entry("sink_1", "added", 1, False, wrong=True)}
+    apply(operator, ("add_sink", "Upsert", "Table"), ("accept_gap", "sink_3"))
+    operator.dry_runs = True
+    apply(operator, ("replay", 1))
+    assert operator.reported_gaps() == {Entry("sink_3", "added", 1, True)}
+    apply(operator, ("replay_stale",))
+    assert not operator.reported_gaps()
+
+
 def test_loss_of_planned_and_unplanned_records(operator):
     apply(operator, ("deploy", [("Append", "Table")]), ("die_before_commit", (2, 2, 2)), ("abort", 1))
     apply(operator, ("delete_records", 0, 3))
