@@ -48,7 +48,8 @@ def test_gap_of_a_later_sink_survives_pruning(operator):
 
 
 def test_only_a_stale_replay_fills_an_accepted_gap(operator):
-    apply(operator, ("deploy", [("Append", None)]), LOAD, ("add_sink", "Totals of Upsert", "Table"), ("release", 1))
+    apply(operator, ("deploy", [("Append", None)]), ("commit_records", (4, 4, 4)))
+    apply(operator, ("add_sink", "Totals of Upsert", "Table"), ("release", 1))
     assert operator.reported_gaps() == {Entry("sink_1", "added", 1, False, wrong=True)}
     apply(operator, ("add_sink", "Upsert", "Table"), ("accept_gap", "sink_3"))
     operator.dry_runs = True
