@@ -46,7 +46,7 @@ def erase(
     ] = False,
 ) -> None:
     """Permanently delete a customer from the kept records and all sinks, or matching rows or a key from one sink."""
-    from ratchet.operate.deletion.erase import describe_key, lines_of, parse_conditions
+    from ratchet.operate.deletion.erase import describe_key, is_keyed, lines_of, parse_conditions
     from ratchet.operate.deletion.erase import erase as run
     from ratchet.operate.deletion.erase_direct import record_deletion
     from ratchet.operate.deletion.remaining_copies import kept_records_name
@@ -57,7 +57,7 @@ def erase(
         _erase_records(spec, values, why, ask=not yes, dry_run=dry_run, as_json=as_json)
         return
     if not (yes or dry_run):
-        if not deleted and any(each.name == sink and each.key_columns for each in spec.sinks):
+        if not deleted and is_keyed(spec, sink):
             with ledger_of_environment() as ledger:
                 plan = run(ledger, spec, sink, values, why, who(), dry_run=True)
             print_lines(describe_key(plan), err=True)

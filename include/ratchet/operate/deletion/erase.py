@@ -141,6 +141,10 @@ def lines_of(result: Erased) -> list[str]:
     return [*lines, "this was a dry run: nothing was changed"] if result.dry_run else lines
 
 
+def is_keyed(spec: Pipeline, sink: str) -> bool:
+    return any(each.name == sink and isinstance(each, Keyed) for each in spec.sinks)
+
+
 def parse_conditions(arguments: Sequence[str]) -> dict[str, str]:
     """Parse `column=value` arguments. Raises SettingsError if one is invalid or repeated."""
     key: dict[str, str] = {}
