@@ -10,5 +10,7 @@ PIPELINE = Pipeline(
     sinks=[Append("skipping_rows", columns=COLUMNS), specs.spec("skipping").sinks[1]],
     schedule="@daily",
     event_time="at",
+    # An explicit size keeps the backlog from being cut by date.
+    max_records=100,
     timezone="Europe/Berlin",
 )
