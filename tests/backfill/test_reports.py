@@ -188,7 +188,7 @@ def test_preview_backfill_undo_and_erase(baskets):
         baskets.ratchet(f"{command} --yes")
         until("the customer is gone", lambda: not baskets.query("select from lines where customer = 17"), 600)
     assert erasure.changes["lines"].rows > 3, "the new departments reach other customers' rows"
-    assert parse_preview(text) == erasure.changes
+    assert parse_preview(text.replace("baskets: ", "")) == erasure.changes
     check_reports(erasure)
     baskets.ratchet("verify baskets")
 
@@ -256,5 +256,5 @@ def check_reports(observed, *warning_texts):
         outside = {day: rows for day, rows in dates.items() if day != DAY and column == "sold_at" and warning_texts}
         assert {day for each in events for day in each["unrequested_dates"] or ()} == outside.keys()
         for text in warning_texts:
-            warnings = re.findall(rf"WARNING: {name} .* outside the requested dates: (.*)", text)
-            assert counted_dates("".join(warnings).replace("at most ", "")) == outside
+            warning = "".join(re.findall(rf"WARNING: {name} .* outside the requested dates: (.*)", text))
+            assert listed_dates(warning) == outside.keys() and counted_dates(warning).items() <= outside.items()

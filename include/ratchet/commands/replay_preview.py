@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
+from contextlib import redirect_stdout
 from dataclasses import asdict, replace
 from functools import partial
 
@@ -70,6 +72,8 @@ def compare(
     """Reprocess the transactions on the Spark Connect server at `spark`, and show the progress."""
     with (
         progress(f"{spec.name}: reprocessing", len(txids)) as reporter,
+        # A DataFrame transform runs in this process, and its output must not mix with the report or its JSON.
+        redirect_stdout(sys.stderr),
         previews.spark_reprocessor(spec, spark, servers(spec)) as reprocess,
     ):
         return previews.preview(

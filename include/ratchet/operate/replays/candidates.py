@@ -26,7 +26,7 @@ from ratchet.spec.pipeline import Pipeline
 
 
 class Candidates:
-    """The new rows of the compared transactions. `spool` is an empty temporary file."""
+    """The new rows of the compared transactions. `spool` is an empty, unbuffered temporary file."""
 
     def __init__(self, conn: Connection, spec: Pipeline, timezone: str, spool: IO[bytes]):
         self._spec, self._timezone, self._spool = spec, timezone, spool
@@ -46,8 +46,9 @@ class Candidates:
             if isinstance(sink, Keyed):
                 self._chunks.setdefault((sink.name, txid), []).append((self._spool.tell(), len(part)))
                 try:
-                    self._spool.write(part)
-                    self._spool.flush()
+                    written = 0
+                    while written < len(part):
+                        written += self._spool.write(part[written:])
                 except OSError as error:
                     raise SettingsError(
                         f"{self._spec.name}: could not save the preview's rows: {error}. Point TMPDIR at a directory "

@@ -78,7 +78,7 @@ def preview(
     """
     timezone, deadline = timezone or spec.timezone, inf
     results, skipped, reprocess = list[Difference](), dict[int, str](), _omitting(reprocess, omit or {})
-    with TemporaryFile() as spool:
+    with TemporaryFile(buffering=0) as spool:
         with ledger.snapshot() as conn:
             candidates = Candidates(conn, spec, timezone, spool)
         for txid in sorted(txids):

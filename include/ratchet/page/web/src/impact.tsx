@@ -8,7 +8,7 @@ const rowsOf = (counts: RowCounts) => counts.added + counts.removed + counts.cha
 function ChangedRows({ impact }: { impact: Impact }) {
   const changed = impact.sinks.filter(rowsOf), unchanged = impact.sinks.filter((each) => !rowsOf(each) && each.sink !== "dead_letters");
   return (
-    <div className="long">
+    <div className="long impact">
       {changed.length > 0 && (
         <Table label="Changed rows by date" head={["Sink", `Date (${impact.timezone})`, "Added", "Removed", "Changed"]}>
           {changed.flatMap((sink) => (sink.dates.length ? sink.dates : [{ ...sink, date: "All rows", is_outside: false }]).map((each) => (
@@ -29,7 +29,7 @@ function ChangedRows({ impact }: { impact: Impact }) {
 function Totals({ sink, isPartial }: { sink: SinkImpact; isPartial: boolean }) {
   const title = `Totals in ${sink.sink}`, more = rowsOf(sink) - sink.totals.length;
   return (
-    <div className="long">
+    <div className="long impact">
       <h3>{title}</h3>
       <Table label={title} head={[...Object.keys(sink.totals[0]!.key), "Total", ...(isPartial ? [] : ["Before", "After"]), "Difference"]}>
         {sink.totals.flatMap((total, row) => Object.entries(total.values).map(([name, value]) => (
