@@ -118,7 +118,8 @@ def test_erasure_counts_other_changed_rows(load, monkeypatch):
     box.commit()
     with box._ledger.begin() as conn:
         note = " ".join(describe_commit(box._ledger, box.spec, read_transaction(conn, "sales", 1, 1)))
-    assert "lines: 3 rows changed, by sold_at: 2025-03-01, 2025-03-03." in note and "lines 4 → 3" in note
+    assert "lines: 3 rows changed, by sold_at: 2025-03-01, 2025-03-03." in note
+    assert "lines 4 → 3" in note and note.count("→") == 1
 
 
 @slow

@@ -47,9 +47,10 @@ def describe_replays(
         return []
     replayed, changes = sorted({row.txid for row in revisions}), combined_changes(spec, revisions)
     before, after = _results(conn, spec, replayed, since), _results(conn, spec, replayed)
+    # A keyed sink's votes count delta rows, which readers do not see.
     counts = ", ".join(
-        f"{name} {_count(before[name]):,} → {_count(after[name]):,}{_caveat(spec, name)}"
-        for name in after
+        f"{name} {_count(before[name]):,} → {_count(after[name]):,}"
+        for name in (sink.name for sink in sinks_of(spec) if not sink.key_columns)
         if _count(before[name]) != _count(after[name])
     )
     # A span includes dates that did not change, so it is only a substitute.
@@ -58,7 +59,7 @@ def describe_replays(
         *describe_changes(changes, requested),
         *_describe_left_out(spec, revisions),
         *_describe_dead_letters(before[DEAD_LETTERS], after[DEAD_LETTERS]),
-        *([f"Rows before and after: {counts}."] if counts else []),
+        *([f"Rows of these transactions: {counts}."] if counts else []),
         f"Replayed {spans(replayed) if is_dated else describe_span(conn, spec, replayed)}.",
         *describe_unsent(spec),
     ]
