@@ -1,11 +1,14 @@
-"""An upgrade accounts for the imports and partial fills that the previous release did not record."""
+"""An upgrade accounts for the imports, partial fills and event times of the previous release."""
 
 import pytest
 
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.transactions import read_line
+from ratchet.operate.dates import parse_period
 from ratchet.operate.migrate import migrate
 from ratchet.operate.snapshot import gaps
 from ratchet.operate.snapshot.versions import summaries
+from ratchet.protocol.time_ranges import Overlap, overlapping
 
 from .releases import FORMAT_5, extract, python
 
@@ -32,6 +35,21 @@ def declare(kind, *names):
     return Pipeline(name="shop", source=source, sinks=[Upsert(n, key="id int", columns=f"v {kind}") for n in names])
 
 spec = declare("bigint", "earlier", "released", "untouched")
+"""
+WITH_EVENT_TIME = """
+from ratchet import Append, Json, Pipeline, Topic
+
+def declare(kind):
+    source, sinks = Topic("shop", value=Json(f"v {kind}, at timestamp")), [Append("plain", columns="at timestamp")]
+    return Pipeline(name="shop", source=source, sinks=sinks, event_time="at")
+
+spec = declare("bigint")
+"""
+TWO_FORMATS = """
+for kind in ("int", "bigint"):
+    box.deploy(declare(kind))
+    for value in (1, "text"):
+        box.commit([{"v": value, "at": "2025-03-01T00:00:00Z"}])
 """
 RELEASE = """
 box.deploy(declare("int", "earlier"))
@@ -68,3 +86,10 @@ def test_an_earlier_release_into_a_gap_is_reported(ledger_url, tmp_path):
     spec = upgraded(ledger_url, tmp_path, WITH_NEW_SINKS, RELEASE)
     with Ledger(ledger_url) as ledger, ledger.snapshot() as conn:
         assert {gap.sink: gap.wrong for gap in gaps.of_spec(conn, spec)} == {"released": True, "untouched": False}
+
+
+def test_event_times_stay_known_without_a_scan(ledger_url, tmp_path):
+    spec = upgraded(ledger_url, tmp_path, WITH_EVENT_TIME, TWO_FORMATS)
+    with Ledger(ledger_url) as ledger, ledger.snapshot() as conn:
+        overlap = overlapping(conn, spec, read_line(conn, "shop"), parse_period("2025-03-05", "2025-03-05", "UTC"))
+    assert overlap == Overlap(unknown=(2,)), "only the dead letter of the earlier format may have become readable"

@@ -482,7 +482,8 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     before = read_line(conn, spec.name)
     assert before is not None, "a foreign key holds each transaction to its pipeline"
     repaired = _check_replaceable(conn, spec, before, row)
-    skipped = () if repaired else sink_gaps.skipped_by(conn, spec, before, row)
+    excluded = sink_gaps.excluded_by(conn, spec, before, row)
+    skipped = sink_gaps.skipped_sinks(conn, spec, before, row.txid) if excluded and not repaired else ()
     awaited = exchanged.sinks_with_destinations(conn, spec.name)
     if awaited and steps.behind(conn, before):
         raise _IsBehind
@@ -511,7 +512,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     if _check_replaceable(conn, spec, line, now) != repaired:
         raise _IsAwaited
     assert line is not None, "a foreign key holds each transaction to its pipeline"
-    if not repaired and sink_gaps.skipped_by(conn, spec, line, now) != skipped:
+    if not repaired and sink_gaps.excluded_by(conn, spec, line, now) != excluded:
         raise _IsAwaited
     cutoffs.check(spec, line)
     if exchanged.sinks_with_destinations(conn, spec.name) != awaited:

@@ -86,9 +86,10 @@ def skipped_sinks(conn: Connection, spec: Pipeline, line: Line, txid: int) -> tu
     )
 
 
-def skipped_by(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> tuple[str, ...]:
-    """Return the sinks that the commit of a revision leaves alone."""
-    return () if row.fills_gaps else skipped_sinks(conn, spec, line, row.txid)
+def excluded_by(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> set[str]:
+    """Return the sinks that a revision may have to skip. Unlike `skipped_sinks`, its own writes do not change this."""
+    keyed = {sink.name for sink in spec.sinks if isinstance(sink, Keyed) and not row.fills_gaps}
+    return keyed and keyed.intersection(_excluding(gaps.of_sinks(conn, spec.name), line, row.txid))
 
 
 def describe_skipped(spec: Pipeline, sinks: Iterable[str]) -> str:

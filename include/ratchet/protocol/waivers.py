@@ -15,6 +15,7 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.protocol.applied import are_applied, newest_whole
+from ratchet.protocol.code_versions import same_code
 from ratchet.protocol.gate_kinds import Answer, Condition, MaxChange, MaxDeadLetters, Prepared
 from ratchet.sinks import delta, fingerprints
 from ratchet.spec.columns import Column
@@ -31,10 +32,10 @@ def reconsider(conn: Connection, row: Transaction, gate: DeclaredGate, prepared:
     if answer["yes"] or not prepared.erased or row.releases is not None:
         return answer
     query = select(transactions).where(*are_applied(row.pipeline, row.txid, row.txid))
-    verdicts = ((each.code_hash, each.verdict or {}) for each in Transaction.all(conn.execute(query)))
-    earlier = [(code, each[gate.title].get(_INPUT)) for code, each in verdicts if _WAIVED in each.get(gate.title, ())]
+    verdicts = ((each, each.verdict or {}) for each in Transaction.all(conn.execute(query)))
+    earlier = [(old, each[gate.title].get(_INPUT)) for old, each in verdicts if _WAIVED in each.get(gate.title, ())]
     current = _input_hash(conn, gate, prepared, answer)
-    if _only_erases(conn, row) or any(code == row.code_hash or hashed == current for code, hashed in earlier):
+    if _only_erases(conn, row) or any(hashed == current or same_code(conn, old, row) for old, hashed in earlier):
         return answer | {
             "yes": True,
             _WAIVED: True,
@@ -66,7 +67,7 @@ def columns_read(sql: str, table: str, columns: tuple[Column, ...]) -> list[Colu
 
 def _only_erases(conn: Connection, row: Transaction) -> bool:
     previous = newest_whole(conn, row.pipeline, row.txid, State.COMMITTED)
-    is_same_code = previous is not None and previous.code_hash == row.code_hash
+    is_same_code = previous is not None and same_code(conn, previous, row)
     return is_same_code and bool(record_erasures.outdated(conn, row.pipeline, row.txid, row.txid))
 
 

@@ -286,3 +286,16 @@ def test_advice_for_the_history(open_box):
     list(expire(box.ledger, box.spec))
     box.prune()
     assert not box.query("select 1 from ratchet.events where txid = 1")
+
+
+def printing(records: pa.Table):
+    print(records["customer"])
+    return {"latest": records}
+
+
+@slow
+def test_output_of_the_transform_is_discarded(open_box, capsys):
+    box = open_box(spec_of(LATEST, transform=f"{__name__}:printing"))
+    box.commit([order(1, ALICE)])
+    capsys.readouterr()
+    assert box.erase_records(customer=ALICE).rows == {1: 1} and not capsys.readouterr().out

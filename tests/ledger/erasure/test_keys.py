@@ -7,9 +7,10 @@ from typer.testing import CliRunner
 
 from ratchet import Accumulate, Append, DeltaLake, Files, Upsert
 from ratchet.cli import app
-from ratchet.errors import IllegalMove, NotRevisable, SettingsError
+from ratchet.errors import IllegalMove, NotRevisable, SettingsError, TotalsUndelivered
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.delivery.destinations import How
+from ratchet.operate.delivery.undelivered_totals import check_idle
 from ratchet.operate.migrate import migrate
 from ratchet.operate.roles import grant
 from ratchet.operate.verification.destinations import tally
@@ -207,3 +208,17 @@ def test_privileges(open_box, roles):  # noqa: F811
         box.expire(1)
         box.follow(box.erase_records(customer=ALICE).problems)
         assert not box.pending() and not box.tables_with(ALICE) and not warehouse.tables_with(ALICE)
+
+
+def test_recomputed_totals_still_await_a_commit(open_box):
+    box, warehouse = delivering(open_box, LATEST, copied(DERIVED))
+    box.commit(RECORDS)
+    box.deploy(spec_of(LATEST, copied(DERIVED.model_copy(update={"count": "n"}))))
+    box.expire(1)
+    box.erase("latest", id=1)
+    box.maintain()
+    with pytest.raises(TotalsUndelivered):
+        check_idle(box.ledger, box.spec)
+    box.commit([order(4, BOB)])
+    assert warehouse.query("select n from copy_of_derived order by customer") == [{"n": 2}, {"n": 1}]
+    assert not box.pending() and not box.tables_with(ALICE) and not faults(box)

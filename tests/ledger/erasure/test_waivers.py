@@ -7,7 +7,7 @@ from ratchet.errors import Refused
 from ratchet.protocol.waivers import columns_read
 from ratchet.testing import Record
 
-from .sandbox import ALICE, BOB, LATEST, ORDERS, spec_of
+from .sandbox import ALICE, BOB, LATEST, ORDERS, order, spec_of
 
 
 @pytest.mark.slow
@@ -58,3 +58,18 @@ def test_columns_of_a_condition(sql, names):
     read = " ".join(column.name for column in columns_read(sql, "orders", ORDERS.declared))
     assert read == ("id customer amount" if names is None else names)
     assert columns_read(sql, "order", ORDERS.declared) is None
+
+
+@pytest.mark.slow
+def test_edited_import_is_other_code(open_box, tmp_path, monkeypatch):
+    job = "import waived_rates, pyarrow as pa\ndef transform(rows: pa.Table): return {'orders': rows}"
+    (tmp_path / "waived_job.py").write_text(job)
+    (tmp_path / "waived_rates.py").write_text("RATE = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    gate = Condition("balanced", "(select sum(amount) = 0 from orders)")
+    box = open_box(spec_of(gates=[gate], transform="waived_job:transform"))
+    box.commit([order(1, ALICE, -5), order(2, BOB, 5)])
+    (tmp_path / "waived_rates.py").write_text("RATE = 100")
+    assert "each Condition must hold" in box.erase_records(customer=ALICE).warnings[-1]
+    with pytest.raises(Refused, match="balanced"):
+        box.commit()

@@ -1,16 +1,19 @@
 """No revision silently puts a deleted key into a sink that lacks the deletion."""
 
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from unittest.mock import DEFAULT, Mock
 
 import pytest
 
 from ratchet import Accumulate, Committer, DeltaLake, Json, Pipeline, Topic, Upsert
+from ratchet.errors import ReplayLoss
 from ratchet.operate import gaps
 from ratchet.operate.actions import void
 from ratchet.operate.deletion.erase_records import erase_records
-from ratchet.operate.replays import replay
+from ratchet.operate.replays import release, replay
 from ratchet.operate.replays.progress import progress
 from ratchet.operate.snapshot.status import status
+from ratchet.protocol import commit
 from ratchet.testing import Record
 
 from ..retention.sandbox import AUDIT, ids_in
@@ -169,3 +172,46 @@ def test_fill_shares_a_replay_with_another_request(history, stale_first, is_runn
         box.finish(begun)
     box.commit()
     assert box.keys() == [2, 3] and box.gaps() == []
+
+
+@slow
+def test_replay_removes_the_last_row_within_an_accepted_gap(history, monkeypatch):
+    box = history()
+    box.deploy(declare(added()))
+    box.finish(box.start(3, {4: 4}))
+    box.deploy(declare())
+    erase_records(box._ledger, box.spec, {"id": "4"}, *AUDIT)
+    box.commit()
+    box.deploy(declare(added()))
+    box.accept()
+    assert box.keys() == [4]
+    once = Mock(wraps=commit._exchange, side_effect=[DEFAULT, AssertionError("the commit started over")])
+    monkeypatch.setattr(commit, "_exchange", once)
+    box.replay(3)
+    assert box.keys() == box.verify() == []
+
+
+@slow
+def test_erasure_continues_the_fill_that_it_interrupts(history):
+    box = history()
+    box.finish(box.start(3, {2: None, 4: 4}))
+    box.deploy(declare(added()))
+    box.accept()
+    box.queue(3, stale=True)
+    box.runner("queue").begin()
+    box.queue(1, 2, stale=True)
+    erase_records(box._ledger, box.spec, {"id": "4"}, *AUDIT)
+    box.commit()
+    assert box.keys() == [3] and box.gaps() == []
+
+
+@slow
+def test_erasure_does_not_inherit_the_accepted_loss_of_a_release(history):
+    box = history(TOO_LARGE)
+    source = box.spec.source.model_copy(update={"value": Json("v bigint from renamed")})
+    box.deploy(declare().model_copy(update={"source": source}))
+    release.ask(box._ledger, box.spec, 1, 1, "", *AUDIT, accept_loss=True)
+    box.runner("queue").begin()
+    with suppress(ReplayLoss):
+        by_erasure(box)
+    assert box.query("select v from earlier where id = 2") == [{"v": 2}]

@@ -241,8 +241,11 @@ def _apply(
     replays.enqueue(conn, spec, coverage.to_queue, who, reason)
     for row in (each for each in fenced if each.txid not in impossible):
         # The new replay takes over the operator's decisions about the one that it replaces.
-        if row.may_lose_values and row.code_hash == spec.code_hash:
+        # A release accepts a loss only in its dead letters.
+        if row.may_lose_values and row.releases is None and row.code_hash == spec.code_hash:
             replays.enqueue(conn, spec, [row.txid], who, reason, accept_loss=True)
+        if row.fills_gaps:
+            replays.fill_accepted_gaps(conn, name, [row.txid])
         if row.cutoff is None and read_transaction(conn, name, row.txid).cutoff:
             replays.admit_late(conn, name, [row.txid], who, reason)
     steps.clear_refusals(conn, name)

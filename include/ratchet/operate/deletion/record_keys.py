@@ -7,8 +7,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import redirect_stdout, suppress
 from dataclasses import replace
+from io import StringIO
 
 import numpy as np
 import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]
@@ -98,7 +99,8 @@ def _records(
 
 def _transform(branch: Pipeline, search: Search, rows: pa.Table) -> Mapping[str, pa.Table]:
     """Run the transform if this process can. Otherwise assume that it passes the keys through."""
-    with suppress(RatchetError):
+    # Its output could quote the erased records, and would corrupt `--json`.
+    with suppress(RatchetError), redirect_stdout(StringIO()):
         if not spark_reason(branch):
             return TableTransform(branch, search.endpoints)(rows)
     return {sink.name: rows for sink in branch.sinks}

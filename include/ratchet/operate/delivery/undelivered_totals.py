@@ -5,7 +5,7 @@ from __future__ import annotations
 from sqlalchemy import Connection
 
 from ratchet.errors import TotalsUndelivered
-from ratchet.ledger import destination_gaps, history, steps
+from ratchet.ledger import destination_gaps, history, schema, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.gaps import Gap, GapCause
 from ratchet.ledger.rows import DestinationRow, Line
@@ -26,7 +26,8 @@ def record(conn: Connection, line: Line, sink: str, who: str) -> None:
 
 def is_committed(conn: Connection, destination: DestinationRow, gap: Gap, last: int) -> bool:
     """Whether a commit up to sequence number `last` has taken over the groups of a recomputation."""
-    return conn.execute(destination_gaps.commits(destination, gap.last_step or 0, last).limit(1)).first() is not None
+    commits = destination_gaps.commits(destination, gap.last_step or 0, last)
+    return conn.execute(commits.where(schema.steps.c.erased_from.is_(None)).limit(1)).first() is not None
 
 
 def awaits_commit(conn: Connection, destination: DestinationRow) -> bool:

@@ -51,7 +51,8 @@ def _filled(conn: Connection, sink: Sink, target: DestinationRow, marker: Mark) 
             if marker.step >= line.step:
                 yield gap, gap.txids
             continue
-        later = [commit for commit in delivered if commit.step > gap.last_step]
+        # An erasure by key, whose revision is negative, delivers only its own keys.
+        later = [commit for commit in delivered if commit.step > gap.last_step and commit.revision >= 0]
         if gap.cause is GapCause.RECOMPUTED and later:
             yield gap, gap.txids
         elif replayed := gap.txids & Txids.of(commit.txid for commit in later if commit.is_replay):
