@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from ratchet.errors import Refused, StageMismatch
-from ratchet.ledger import destination_gaps, kept, steps, writers
+from ratchet.ledger import destination_gaps, kept, record_erasures, steps, writers
 from ratchet.ledger.prebuilt import NOW
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.states import State
@@ -73,14 +73,18 @@ def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> It
         committed = voted_of(conn, spec.name, sink, row.txid) if is_compared and not release else None
         measurement = None
         if is_compared and sink.tables:
-            measurement = Measurement.start(conn, sink, _recorded_dates(conn, spec, sink), rows.count, committed)
+            measurement = Measurement.start(conn, sink, _recorded_dates(conn, spec, row, sink), rows.count, committed)
         options = private, renamed, release, awaited_as, has_totals, committed, row.records, measurement
         yield sink, Delta(spec.name, line.topics, row.txid, rows, replaces, since, until, *options)
 
 
-def _recorded_dates(conn: Connection, spec: Pipeline, sink: Sink) -> DateColumn | None:
+def _recorded_dates(conn: Connection, spec: Pipeline, row: Transaction, sink: Sink) -> DateColumn | None:
     """Return the column whose changed dates a revision stores in the history."""
     column = None if spec.private else date_column(spec, sink)
+    # The date of an erased row could be a birthday.
+    may_be_personal = column and not column.is_event_time and sink.has_positions
+    if may_be_personal and record_erasures.outdated(conn, spec.name, row.txid, row.txid):
+        return None
     return column if column and column.is_supported(conn) else None
 
 
@@ -138,7 +142,7 @@ def updating_totals(
         # Read from the ledger, which can have destinations that this process's spec lacks.
         log = totals.name in exchanged.sinks_with_destinations(conn, spec.name)
         with progress_step(f"updating totals {totals.name!r}"), failing(spec, totals.name):
-            column = _recorded_dates(conn, spec, totals) if row.revision else None
+            column = _recorded_dates(conn, spec, row, totals) if row.revision else None
             applied[totals.name] = update.apply(row.revision, log=log, column=column)
         if log and (renamed := renames.load(conn, spec.name, totals)):
             applied[totals.name]["renames"] = len(renamed)

@@ -6,7 +6,7 @@ from io import BytesIO
 import fastavro
 import pytest
 
-from ratchet import Append, Avro, CloudEvents, Csv, Debezium, Json, KafkaConnect, Pipeline, Route, Topic
+from ratchet import Append, Avro, CloudEvents, Csv, Debezium, Json, KafkaConnect, Pipeline, Route, Topic, Upsert
 from ratchet.errors import IllegalMove, KeptRecordsDamaged, SettingsError
 from ratchet.formats.envelope import Envelope
 from ratchet.formats.projection import project
@@ -220,3 +220,14 @@ def test_each_column_decodes_alone(name):
         alone = Envelope(project(source, [column])).open(batch).rows
         cells = [set(map(str, rows.select(["_offset", column.name]).to_pylist())) for rows in (alone, whole)]
         assert cells[0] == cells[1]
+
+
+@pytest.mark.slow
+def test_history_does_not_gain_an_erased_birthday(open_box):
+    columns = "customer string, born date"
+    sinks = Append("people", columns=columns), Upsert("latest", key="id int", columns=columns)
+    box = open_box(spec_of(*sinks, value=Json(columns)))
+    box.commit([Record({"customer": ALICE, "born": "1971-04-23"}, key=1)])
+    box.erase_records(customer=ALICE, born="1971-04-23")
+    box.commit()
+    assert not box.tables_with("1971-04-23")
