@@ -11,7 +11,7 @@ from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import date
-from typing import Any
+from typing import Any, Protocol
 
 import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, Delete, FromClause, Insert, Table, func, select
@@ -21,8 +21,8 @@ from ratchet.sinks.dates import DateColumn
 from ratchet.sinks.digests import row_digest
 from ratchet.sinks.key_search import KeySearch
 from ratchet.sinks.planning import disabled_plans
-from ratchet.sinks.port import Sink, Voted
 from ratchet.sinks.row_changes import RowChanges
+from ratchet.spec.columns import Column
 
 MAX_COUNTED = 100_000
 """With more rows, the number of changed ones is estimated. The dates stay exact."""
@@ -51,10 +51,23 @@ class Group:
 Groups = Mapping[date | None, Group]
 
 
+class MeasuredSink(Protocol):
+    """The part of `Sink` that is needed here. Its module imports this one."""
+
+    @property
+    def tables(self) -> Sequence[Table]: ...
+    @property
+    def target(self) -> Table: ...
+    @property
+    def key_names(self) -> Sequence[str]: ...
+    @property
+    def identity(self) -> Sequence[str]: ...
+
+
 class Measurement:
     """Collects the old and the new rows of one sink while a revision commits."""
 
-    def __init__(self, sink: Sink, column: DateColumn | None, types: Mapping[str, str], size: int):
+    def __init__(self, sink: MeasuredSink, column: DateColumn | None, types: Mapping[str, str], size: int):
         """`types` has the compared columns, and `size` is the number of rows in the larger version."""
         self._sink, self._column, self._types = sink, column, types
         self._step = 1 if size <= MAX_COUNTED else size // SAMPLE_ROWS
@@ -63,7 +76,7 @@ class Measurement:
 
     @classmethod
     def start(
-        cls, conn: Connection, sink: Sink, column: DateColumn | None, rows: int, replaced: Voted | None
+        cls, conn: Connection, sink: MeasuredSink, column: DateColumn | None, size: int, old_columns: Sequence[Column]
     ) -> Measurement | None:
         """Return None if the user's rules, policies or grants could make a measurement fail the commit."""
         table = conn.dialect.identifier_preparer.format_table(sink.tables[0])
@@ -71,12 +84,12 @@ class Measurement:
         wanted = set(sink.target.c.keys()).difference(_BOOKKEEPING)
         if not wanted <= {each.name for each in columns}:
             return None
-        if not sink.key_columns:
+        if not sink.key_names:
             # A replay clears retired columns. The user's own serial numbers and load times differ every time.
             wanted |= {each.name for each in columns if not each.has_default}.difference(_BOOKKEEPING)
-            wanted |= {each.name for each in (replaced and replaced.columns) or ()}
+            wanted |= {each.name for each in old_columns}
         types = {each.name: each.type for each in columns if each.name in wanted}
-        return cls(sink, column, types, max(rows, replaced.rows if replaced else 0))
+        return cls(sink, column, types, size)
 
     @property
     def columns(self) -> list[sa.ColumnClause[Any]]:
