@@ -64,6 +64,7 @@ EXPLAINED = (
             "Correct the field named in the message.",
             "Run `ratchet validate` to check every spec without a server, or `ratchet plan NAME` to see where the "
             "pipeline would start.",
+            "If a transform's module could not read a file or a server on import, wait: Airflow does retry that.",
         ),
     ),
     Explanation(

@@ -12,6 +12,8 @@ class RatchetError(Exception):
     """ratchet could not go on."""
 
     code: ClassVar[str]
+    is_transient = False
+    """A retry may succeed, although errors of this class are usually final."""
 
     def __init__(self, message: str | None = None):
         super().__init__(message or type(self).__doc__)
@@ -281,6 +283,11 @@ OUTAGES = (LedgerUnreachable, BrokerUnreachable, RegistryUnreachable, Destinatio
 
 GONE = (UnknownTopic, TopicChanged, RecordsLost)
 """What says that Kafka has planned records no more: no later try finds them."""
+
+
+def is_retryable(error: RatchetError) -> bool:
+    """Return whether Airflow should retry the task."""
+    return error.is_transient or isinstance(error, WORTH_ANOTHER_TRY)
 
 
 def is_outage(error: RatchetError) -> bool:

@@ -22,7 +22,7 @@ from ratchet.airflow.run_launcher import waiting_slices
 from ratchet.airflow.slices import SliceExecutor
 from ratchet.airflow.summary import summarize
 from ratchet.airflow.trigger import ClaimTrigger
-from ratchet.errors import WORTH_ANOTHER_TRY, RatchetError
+from ratchet.errors import RatchetError, is_retryable
 from ratchet.ledger import requests
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import Request
@@ -94,7 +94,7 @@ def work(
             lookahead = Lookahead(executor.start, lambda: not (executor.has_failed or is_slot_wanted()))
             blocker = runner.work(process, connections.opener(spec), attempt, share_slot, lookahead)
     except RatchetError as error:
-        will_retry = isinstance(error, WORTH_ANOTHER_TRY) and attempt <= context["ti"].max_tries
+        will_retry = is_retryable(error) and attempt <= context["ti"].max_tries
         request = None if will_retry else request_of(context, ledger, spec)
         if request is None or request.attempt > attempt:
             raise

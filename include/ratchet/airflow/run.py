@@ -11,7 +11,7 @@ from airflow.sdk.exceptions import AirflowException, AirflowFailException, Airfl
 
 from ratchet.airflow.progress import log_progress
 from ratchet.airflow.task_errors import noting_errors
-from ratchet.errors import WORTH_ANOTHER_TRY, RatchetError
+from ratchet.errors import RatchetError, is_retryable
 from ratchet.ledger.work import Run
 from ratchet.logs import about, get_logger, quiet_clients
 from ratchet.spec.loading import load_pipeline
@@ -83,11 +83,11 @@ def final_errors() -> Iterator[None]:
     """End the task without further tries for every error that trying again cannot mend."""
     try:
         yield
-    except WORTH_ANOTHER_TRY as error:
-        get_logger().warning(f"{error} ({error.code})")
-        raise
     except RatchetError as error:
         said = f"{error} ({error.code})"
+        if is_retryable(error):
+            get_logger().warning(said)
+            raise
         # The lines of a person's own code that led to it.
         get_logger().error("\n".join([said, *getattr(error, "__notes__", ())]))
         raise AirflowFailException(said) from None

@@ -48,6 +48,8 @@ def errors_recorded(ledger: Ledger, token: SliceToken) -> Generator[None]:
             check_try(row, read_slice(conn, token.pipeline, token.txid, token.epoch, token.slice), token)
             said = {"slice": token.slice, "try": token.try_number, "why": str(error), "code": error.code}
             said["outage"] = is_outage(error) or isinstance(error, OtherCode)
+            if error.is_transient:
+                said["transient"] = True
             history.record(conn, row, who=row.run_id, move=_TRY_FAILED, detail=said)
         raise
 
@@ -67,7 +69,9 @@ def recorded_error(conn: Connection, token: SliceToken) -> RatchetError | None:
     kinds = [RatchetError]
     for kind in kinds:
         if getattr(kind, "code", None) == detail["code"]:
-            return kind(detail["why"])
+            error = kind(detail["why"])
+            error.is_transient = "transient" in detail
+            return error
         kinds += kind.__subclasses__()
     return None
 

@@ -21,7 +21,7 @@ from threading import Thread
 
 import pyspark
 
-from ratchet.errors import FAILED_FOR_GOOD, WORTH_ANOTHER_TRY, OtherCode, RatchetError, SettingsError
+from ratchet.errors import FAILED_FOR_GOOD, OtherCode, RatchetError, SettingsError, is_retryable
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceToken
 from ratchet.logs import about, choose_form, get_logger
@@ -169,7 +169,7 @@ def run() -> None:
         # The notes hold the traceback of the user's code.
         message = "\n".join([f"{type(error).__name__}: {error}", *getattr(error, "__notes__", ())])
         get_logger().error(message, code=error.code)
-        sys.exit(1 if isinstance(error, WORTH_ANOTHER_TRY) else FAILED_FOR_GOOD)
+        sys.exit(1 if is_retryable(error) else FAILED_FOR_GOOD)
 
 
 if __name__ == "__main__":

@@ -74,7 +74,10 @@ def load(reference: str, field: str, *, private: bool = False) -> Any:
             cause = "its module needs a Spark session"
         elif not private or isinstance(error, ImportError | AttributeError | NameError | SyntaxError):
             cause += f": {error}"
-        raise SpecError(f"Pipeline.{field}: {reference!r} cannot be imported: {cause}{_line(error, module)}") from error
+        failure = SpecError(f"Pipeline.{field}: {reference!r} cannot be imported: {cause}{_line(error, module)}")
+        # The module may read a file or a server that is briefly unavailable.
+        failure.is_transient = field == "transform" and not is_typo and not needs_spark(error)
+        raise failure from error
 
 
 def needs_spark(error: BaseException) -> bool:
