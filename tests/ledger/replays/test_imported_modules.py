@@ -1,10 +1,12 @@
 """Editing a module that the transform imports from a sibling package makes results stale."""
 
+from datetime import UTC, datetime
 from functools import partial
 from uuid import uuid4
 
 import pytest
 
+from ratchet import Append
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import Run
 from ratchet.operate.verify import recompute
@@ -17,6 +19,8 @@ from ratchet.protocol.votes import take_try
 from ..retention.conftest import sandbox as sandbox
 from ..retention.test_replay_command import PLAIN, STALE
 from ..retention.test_replay_command import open_shop as open_shop
+from .test_changed_dates import declare, sale
+from .test_changed_dates import load as load
 
 JOB = """
 import pyarrow as pa
@@ -58,6 +62,15 @@ def test_edit_makes_results_stale(shop, common):
     with box.ledger.snapshot() as conn:
         original, replayed, later = (read_transaction(conn, "shop", *each) for each in ((1, 0), (1, 1), (4, 0)))
         assert same_code(conn, replayed, later) and not same_code(conn, replayed, original)
+
+
+@pytest.mark.slow
+def test_cleared_backfill_run_uses_the_edit(load, common):
+    box = load(declare(Append("plain", columns="id bigint"), transform=f"job_{common.name}:transform"), [sale(1, 11)])
+    created = datetime.now(UTC)
+    box.complete(box.backfill(11, created))
+    (common / "fees.py").write_text("FEE = 2")
+    assert box.complete(box.backfill(11, created, clear=1))[0] and box.replayed() == [1, 1]
 
 
 @pytest.mark.slow

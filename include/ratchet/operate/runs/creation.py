@@ -20,7 +20,7 @@ from ratchet.ledger.work import Claim, Run
 from ratchet.operate.replays.replay import STEP
 from ratchet.operate.runs.problems import why_unknown
 from ratchet.operate.runs.progress import up_to_date
-from ratchet.protocol import backlog, claims, fills, replays
+from ratchet.protocol import backlog, claims, code_versions, fills, replays
 from ratchet.protocol.allocate import note_planned
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping
@@ -153,7 +153,8 @@ def _needed(conn: Connection, spec: Pipeline, line: Line, txids: Sequence[int], 
     since = request.since
     done = up_to_date(conn, spec, txids, since)
     for row in replays.running(conn, spec.name, txids):
-        if row.releases is None and row.code_hash == spec.code_hash and (since is None or row.opened_at >= since):
+        is_recent = since is None or row.opened_at >= since
+        if row.releases is None and is_recent and code_versions.same_code(conn, row, spec):
             done.add(row.txid)
     done.update(Eligibility(conn, spec, line, selected=[*request.txids, *txids]).refusals(txids))
     return [txid for txid in txids if txid not in done]

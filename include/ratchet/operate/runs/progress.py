@@ -14,7 +14,7 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.operate.snapshot.versions import summaries
-from ratchet.protocol import replays
+from ratchet.protocol import code_versions, replays
 from ratchet.protocol.halt_report import why_halted
 from ratchet.protocol.pause import why_paused
 from ratchet.spec.pipeline import Pipeline
@@ -47,16 +47,16 @@ def up_to_date(
         return {txid for txid, each in results.items() if not each.stale}
     c = transactions.c
     query = (
-        select(c.txid, c.revision, c.code_hash, c.decoder_version, c.opened_at)
+        select(c.txid, code_versions.is_current(spec).label("is_current"), c.decoder_version, c.opened_at)
         .where(c.pipeline == spec.name, among(c.txid, txids), c.state == State.COMMITTED, c.releases.is_(None))
         .order_by(c.revision)
     )
     newest = {row.txid: row for row in conn.execute(query)}
-    code, decoder = spec.code_hash, spec.source.corrected_in
+    decoder = spec.source.corrected_in
     return {
         txid
         for txid, row in newest.items()
-        if row.code_hash == code and row.decoder_version >= decoder and row.opened_at >= since
+        if row.is_current and row.decoder_version >= decoder and row.opened_at >= since
     }
 
 
