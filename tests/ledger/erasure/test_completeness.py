@@ -77,6 +77,31 @@ def test_sink_without_the_column_is_named(open_box):
     assert result.unchecked == ("totals",) and "transaction 1" in result.warnings[0] and not result.problems
 
 
+def renaming(records: pa.Table):
+    rows = records.append_column("buyer_id", records["customer"]).append_column("cents", records["amount"])
+    return dict.fromkeys(["orders", "latest", "totals"], rows)
+
+
+@slow
+@pytest.mark.parametrize(("kind", "own", "other"), [("string", ALICE, BOB), ("int", 17, 18)])
+def test_column_that_the_transform_renames(open_box, kind, own, other):
+    sinks = (
+        Append("orders", columns=f"buyer_id {kind}, cents int"),
+        Upsert("latest", key="id int not null", columns=f"buyer_id {kind}, cents int"),
+        Accumulate("totals", key=f"buyer_id {kind}", sum="cents int"),
+    )
+    box = open_box(spec_of(*sinks, value=Json(f"customer {kind}, amount int"), transform=f"{__name__}:renaming"))
+    box.commit([order(1, own, 1), order(2, other, 17)])
+    box.commit([order(1, own, 2)])
+    box.expire(1)
+    assert box.erase_records(customer=own).problems
+    box.commit()
+    box.follow(box.erase_records(customer=own).problems, own)
+    for sink in sinks:
+        assert [(row["buyer_id"], row["cents"]) for row in box.query(f"table {sink.name}")] == [(other, 17)]
+    assert not box.erase_records(customer=own).problems and not box.pending() and box.verify() == []
+
+
 @slow
 def test_expired_row_with_a_struct_member(open_box):
     columns = "buyer struct<id: int>"

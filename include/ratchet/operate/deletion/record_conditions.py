@@ -7,8 +7,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import product
 
 import numpy as np
 import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]
@@ -82,6 +83,17 @@ class Conditions:
             return None
         return {path: _value(path, kind, self.fields[path]) for path, kind in types.items()}
 
+    def renamings(self, source: Sequence[Column], output: Sequence[Column]) -> Iterator[Conditions]:
+        """Yield these conditions under each set of names that a transform may have given their columns."""
+        computed = [each for each in output if not _type_at(source, each.name)]
+        candidates = (
+            [path] if _type_at(output, path) else [each.name for each in computed if _may_hold(each, path, value)]
+            for path, value in self.fields.items()
+        )
+        for names in product(*candidates):
+            if len(set(names)) == len(names):
+                yield replace(self, fields=dict(zip(names, self.fields.values(), strict=True)))
+
     def select(self, topic: str, records: pa.RecordBatch) -> pa.RecordBatch:
         """Return one topic's records that meet the conditions that need no decoding."""
         if self.topics and topic not in self.topics:
@@ -107,6 +119,12 @@ def sql_text(value: object) -> str | None:
     if isinstance(value, bytes):
         return f"\\x{value.hex()}"
     return None if value is None else str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _may_hold(column: Column, path: str, value: str) -> bool:
+    """Any amount can equal a short number by chance, so a number counts only under a related name."""
+    related = {"id", "key", *re.split("[._]", path)}
+    return not value.isdigit() or not related.isdisjoint(column.name.split("_"))
 
 
 def _type_at(columns: Sequence[Column], path: str) -> Type | None:

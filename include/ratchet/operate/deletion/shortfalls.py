@@ -45,13 +45,14 @@ class Shortfalls:
             )
         for each in self.findings:
             yield from self._remaining(each)
+            yield from map(self._renamed, each.renamed)
             if each.shared and self._may_be_own(each):
                 yield self._shared(each)
 
     def warnings(self) -> Iterator[str]:
         search, conditions = self.search, self.search.conditions
         yield from (self._shared(each) for each in self.findings if each.shared and not self._may_be_own(each))
-        if unchecked := ", ".join(each.sink.name for each in self.findings if each.is_unchecked):
+        if unchecked := ", ".join(each.sink.name for each in self.findings if each.is_unchecked and not each.renamed):
             yield (
                 f"no replay reaches {spans(self.coverage.unreachable)}, and these conditions cannot search "
                 f"{unchecked}. Check those rows yourself"
@@ -97,6 +98,14 @@ class Shortfalls:
                 f"{name} keeps {_count(rows)}, whose kept records are not erased. Replay them if the rows are "
                 f"outdated, or erase those records{caution}{how}"
             )
+
+    def _renamed(self, findings: Findings) -> str:
+        rows, when = findings.remaining, "wait for the replays and " if self.coverage.replayed else ""
+        return (
+            f"{findings.sink.name} has the value in {' and '.join(findings.columns)}, in "
+            f"{counted(count_rows(rows), 'row')} from {spans(row.txid for row in rows)}, which no replay reaches. If "
+            f"that identifies the customer, {when}run {self._commands(self._from_sink(findings, row) for row in rows)}"
+        )
 
     def _may_be_own(self, findings: Findings) -> bool:
         """Whether the other versions count as the customer's. A key such as a country is shared by design."""

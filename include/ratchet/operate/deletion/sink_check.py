@@ -17,7 +17,7 @@ from ratchet.ledger import record_erasures
 from ratchet.operate.deletion import key_versions, record_keys
 from ratchet.operate.deletion.coverage import Coverage
 from ratchet.operate.deletion.key_versions import Key, Version
-from ratchet.operate.deletion.record_conditions import sql_text
+from ratchet.operate.deletion.record_conditions import Conditions, sql_text
 from ratchet.operate.deletion.record_keys import Versioned
 from ratchet.operate.deletion.record_search import Location, Search
 from ratchet.operate.snapshot.versions import summaries
@@ -30,6 +30,7 @@ from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import key_hash
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
+from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.values.txids import Txids
 
@@ -50,7 +51,7 @@ class Findings:
     sink: Sink
     columns: tuple[str, ...]
     """The columns in which the values were searched."""
-    is_unchecked: bool
+    is_unchecked: bool = False
     """The sink may have rows of the customer that could not be searched."""
     remaining: list[Row] = field(default_factory=list[Row])
     """The customer's visible rows."""
@@ -62,6 +63,8 @@ class Findings:
     """The number of keys that will show another version in place of an erased one."""
     deleted: set[Location] = field(default_factory=set[Location])
     """The erased rows that only erased deletions hide."""
+    renamed: Sequence[Findings] = ()
+    """The rows that have the values in columns that the transform has added."""
 
 
 class SinkCheck:
@@ -117,8 +120,23 @@ class SinkCheck:
 
     def _check(self, sink: Sink, ignored: Txids) -> Findings:
         is_relevant = self._is_relevant(sink)
-        values = self._values(sink) if is_relevant and not sink.is_direct else {}
-        result = Findings(sink, tuple(values), is_relevant and not values and bool(self._coverage.unreachable))
+        values = _values(sink, self._by_column(sink)) if is_relevant else {}
+        result = self._find(sink, values, ignored)
+        result.is_unchecked = is_relevant and not values and bool(self._coverage.unreachable)
+        if result.is_unchecked:
+            result.renamed = list(self._find_renamed(result, ignored))
+        return result
+
+    def _find_renamed(self, known: Findings, ignored: Txids) -> Iterator[Findings]:
+        sink, reported, unreachable = known.sink, set(known.remaining), self._coverage.unreachable
+        for conditions in self._by_column(sink).renamings(self._spec.source_of(sink.name).columns, _searchable(sink)):
+            if values := _values(sink, conditions):
+                result = self._find(sink, values, ignored)
+                if rows := [row for row in result.remaining if row.txid in unreachable and row not in reported]:
+                    yield Findings(sink, result.columns, remaining=rows)
+
+    def _find(self, sink: Sink, values: dict[str, str | None], ignored: Txids) -> Findings:
+        result = Findings(sink, tuple(values))
         if isinstance(sink, Versioned):
             state = self._conn, self._spec, self._search.line
             skipped = {txid for txid in self._coverage.to_queue if sink.name in sink_gaps.skipped_sinks(*state, txid)}
@@ -138,19 +156,16 @@ class SinkCheck:
         topics = [source.title] if self._spec.routes else self._search.line.topics.names
         return set(topics) <= set(conditions.topics or topics) and conditions.values_in(source.columns) is not None
 
-    def _values(self, sink: Sink) -> dict[str, str | None]:
-        """Return the conditions as values of the sink's columns, or nothing if it lacks one."""
+    def _by_column(self, sink: Sink) -> Conditions:
+        """Express `_key` as a source column. The result has no fields if that is impossible."""
         conditions, key = self._search.conditions, self._spec.source_of(sink.name).key_columns
-        if conditions.key is not None:
-            if len(key) != 1:
-                return {}
-            fields = {key[0].name: conditions.key.decode(errors="surrogateescape"), **conditions.fields}
-            conditions = replace(conditions, fields=fields)
-        try:
-            values = conditions.values_in(sink.declared if sink.has_positions else sink.key_columns) or {}
-        except SettingsError:
-            return {}
-        return {path: sql_text(value.as_py()) for path, value in values.items()}
+        if conditions.key is None:
+            return conditions
+        if len(key) != 1:
+            return Conditions()
+        return replace(
+            conditions, fields={key[0].name: conditions.key.decode(errors="surrogateescape"), **conditions.fields}
+        )
 
     def _rows(self, sink: Kept, values: dict[str, str | None], ignored: Txids) -> list[Row]:
         table, name = sink.rows_table, self._spec.name
@@ -197,6 +212,21 @@ class SinkCheck:
 def count_rows(rows: Sequence[Row]) -> int:
     """Count each key once."""
     return len({row.key or row.reference for row in rows})
+
+
+def _searchable(sink: Sink) -> Sequence[Column]:
+    if sink.is_direct:
+        return ()
+    return sink.declared if sink.has_positions else sink.key_columns
+
+
+def _values(sink: Sink, conditions: Conditions) -> dict[str, str | None]:
+    """Return the conditions as values of the sink's columns, or nothing if it lacks one."""
+    try:
+        values = conditions.values_in(_searchable(sink)) or {}
+    except SettingsError:
+        return {}
+    return {path: sql_text(value.as_py()) for path, value in values.items()}
 
 
 def _has_values(table: Table, values: dict[str, str | None]) -> ColumnElement[bool]:
