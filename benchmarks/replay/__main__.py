@@ -26,7 +26,7 @@ def main() -> None:
     # Without this, SIGTERM would skip the stack's shutdown and leave Airflow's workers running.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     checkout = baseline.export(options.baseline, HOME / "baseline") if options.baseline else None
-    deployment, results = Deployment(), dict[str, dict[str, float]]()
+    deployment, results = Deployment(is_dated=options.dated), dict[str, dict[str, float]]()
 
     def record(work: str, seconds: dict[str, float]) -> None:
         results[work] = seconds
@@ -49,9 +49,12 @@ def main() -> None:
             record(work, measure())
     if checkout:
         print(f"With the code of {options.baseline}:", flush=True)
-        sizes = f"--transactions={options.transactions}", f"--runs={options.runs}"
-        earlier = baseline.run(checkout, "replay", "small", *sizes)["seconds"]["small"]
-        record("small", results["small"] | {"baseline": earlier["replay"]})
+        arguments = [f"--{name}={getattr(options, name)}" for name in ("records", "keys", "transactions", "runs")]
+        arguments += [*(work for work in works if work != "history"), *["--dated"] * options.dated]
+        for work, earlier in baseline.run(checkout, "replay", *arguments)["seconds"].items():
+            record(work, results[work] | {"baseline": earlier["replay"], "baseline lock": earlier["replay lock"]})
+            for figure in ("replay", "replay CPU", "replay lock"):
+                print(f"RESULT {work}: {figure} {results[work][figure]:.2f} s, baseline {earlier[figure]:.2f} s")
 
 
 def _prepare(deployment: Deployment, work: str, options: argparse.Namespace) -> measurements.Measure:
@@ -70,14 +73,15 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--keys", type=int, default=2_000_000, help="the size of upsert")
     parser.add_argument("--transactions", type=int, default=200, help="the size of small, and of the short history")
     parser.add_argument("--runs", type=int, default=3, help="the runs behind each median; history runs once")
-    parser.add_argument("--baseline", help="a git revision to compare small with")
+    parser.add_argument("--baseline", help="a git revision to compare the replays with")
+    parser.add_argument("--dated", action="store_true", help="add a timestamp column, whose dates replays report")
     parser.add_argument("--output", help="another file for the results")
     options = parser.parse_args()
     for name, minimum in {"records": PARTITIONS, "keys": PARTITIONS, "transactions": 1, "runs": 1}.items():
         if getattr(options, name) < minimum:
             parser.error(f"--{name} must be at least {minimum}.")
-    if options.baseline and "small" not in options.works:
-        parser.error("--baseline applies only to small.")
+    if options.baseline and set(options.works) == {"history"}:
+        parser.error("--baseline does not apply to history.")
     return options
 
 

@@ -27,6 +27,7 @@ from benchmarks.end_to_end.checks import WrongOutput, check_table
 from benchmarks.end_to_end.cpu import MACHINE, CpuMeter
 from benchmarks.latency import Runs
 from benchmarks.replay.history import commit_totals
+from benchmarks.replay.lock_meter import locked_seconds
 from benchmarks.replay.specs import IMPORTS, JOBS, TRANSFORM, versioned_spec
 from benchmarks.table import checkpoint
 from ratchet import Accumulate, Pipeline
@@ -46,6 +47,8 @@ class Timing(NamedTuple):
     seconds: float
     cpu: float
     """The whole machine's CPU seconds."""
+    locked: float = 0
+    """The seconds for which a replay held the pipeline's lock."""
 
 
 class Deployment:
@@ -53,7 +56,8 @@ class Deployment:
 
     stack: Stack
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_dated: bool = False) -> None:
+        self._is_dated = is_dated
         source = CHECKOUT / "include"
         # A baseline is not installed, so it has no bytecode and is not on the path.
         compileall.compile_dir(source, quiet=1)
@@ -71,7 +75,9 @@ class Deployment:
         # Editing this file later would restart Spark's workers for the replays, whereas the loads find them warm.
         transforms = (TRANSFORM.format(name=name, version=version + 1) for version in range(replays))
         (_PROJECT / JOBS / f"{name}.py").write_text(IMPORTS + "".join(transforms))
-        arguments = name, sink, backlog.topic, COLUMNS, keeps_records
+        # Read in these units, consecutive ids span weeks, and random ones 12 days.
+        time_column = f", paid_at timestamp({'nanos' if sink == 'upsert' else 'seconds'}) from id"
+        arguments = name, sink, backlog.topic, COLUMNS + time_column * self._is_dated, keeps_records
         pipeline = DeployedPipeline(self, arguments, versioned_spec(*arguments, 0), backlog)
         pipeline.deploy(0)
         self._pipelines.append(pipeline)
@@ -170,7 +176,7 @@ class DeployedPipeline:
         with psycopg.connect(self.stack.ledger_url, autocommit=True) as conn:
             conn.execute("vacuum analyze")
         checkpoint(self.stack.ledger_url)
-        with CpuMeter(self.stack.pids()) as cpu:
+        with CpuMeter(self.stack.pids()) as cpu, locked_seconds(self.stack.ledger_url, self.spec.name) as locked:
             started = datetime.now(UTC)
             request()
             # As for a load, the tasks after the last commit do not count.
@@ -185,7 +191,9 @@ class DeployedPipeline:
                 f"exactly once. See the task logs in {self.stack.home / 'airflow' / 'logs'}."
             )
         [(ended,)] = self._query("select max(committed_at) from ratchet.transactions where pipeline = %s")
-        return self._report(name, (ended - started).total_seconds(), cpu.seconds, len(states))
+        timing = self._report(name, (ended - started).total_seconds(), cpu.seconds, len(states))
+        print(f"{self.spec.name} {name}: the pipeline was locked for {locked.result():.2f} s", flush=True)
+        return timing._replace(locked=locked.result())
 
     def _await_runs(self, since: datetime, is_done: Callable[[], bool] = lambda: False) -> list[str]:
         query = "select state from dag_run where dag_id = %s and (end_date is null or end_date >= %s)"

@@ -67,4 +67,5 @@ def _load_and_backfill(pipeline: DeployedPipeline) -> dict[str, Timing]:
 
 def _medians(runs: list[dict[str, Timing]]) -> dict[str, float]:
     seconds = {name: median(run[name].seconds for run in runs) for name in runs[0]}
+    seconds |= {f"{name} lock": median(run[name].locked for run in runs) for name in runs[0] if name != "load"}
     return seconds | {f"{name} CPU": median(run[name].cpu for run in runs) for name in runs[0]}

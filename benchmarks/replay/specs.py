@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
+
 from benchmarks.end_to_end.specs import build_spec
-from ratchet import Pipeline
+from ratchet import Json, Pipeline, Topic
 
 JOBS = "bench_jobs"
 IMPORTS = "import pyarrow as pa\nimport pyarrow.compute as pc\n"
@@ -19,4 +21,5 @@ def versioned_spec(name: str, sink: str, topic: str, columns: str, keeps_records
     changes = {"schedule": "@daily", "transform": f"{JOBS}.{name}:add_{version}" if version else None}
     if keeps_records:
         changes["keep_records"] = "forever"
-    return build_spec(name, sink, topic, columns, "").model_copy(update=changes)
+    spec = build_spec(name, sink, topic, re.sub(r"\(\w+\) from \w+", "", columns), "")
+    return spec.model_copy(update={**changes, "source": Topic(topic, value=Json(columns))})
