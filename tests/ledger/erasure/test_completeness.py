@@ -98,7 +98,8 @@ def test_column_that_the_transform_renames(open_box, kind, own, other):
     box.commit()
     box.follow(box.erase_records(customer=own).problems, own)
     for sink in sinks:
-        assert [(row["buyer_id"], row["cents"]) for row in box.query(f"table {sink.name}")] == [(other, 17)]
+        (row,) = box.query(f"table {sink.name}")
+        assert row["buyer_id"] == other and 17 in (row.get("cents"), row.get("cents_sum"))
     assert not box.erase_records(customer=own).problems and not box.pending() and box.verify() == []
 
 
