@@ -30,6 +30,7 @@ from ratchet.protocol.leases import holds, lease
 from ratchet.protocol.plan import copy_cut
 from ratchet.protocol.prepare import prepare_if_complete
 from ratchet.protocol.tombstones import ReadWindow
+from ratchet.sinks import stage
 from ratchet.spec.pipeline import Pipeline
 
 IsActive = Callable[[str, str], bool]
@@ -214,6 +215,9 @@ def take(conn: Connection, spec: Pipeline, row: Transaction, run: Run, *, afresh
         row = move(conn, row, State.ABORTED, who=str(run), why=why, reason=why)
     if row.state in (State.OPEN, State.PREPARED) and decoders.is_outdated(spec, row):
         why = decoders.describe(row)
+        row = move(conn, row, State.ABORTED, who=str(run), why=why, reason=why)
+    if row.state in (State.OPEN, State.PREPARED) and stage.is_lost(conn, row):
+        why = "its staging tables are missing, as after a restore"
         row = move(conn, row, State.ABORTED, who=str(run), why=why, reason=why)
     if row.state == State.ABORTED:
         why = f"retried after: {row.reason}"

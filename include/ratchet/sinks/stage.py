@@ -8,10 +8,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
-from sqlalchemy import Connection, Executable, bindparam, delete, insert, select
+from psycopg import sql
+from sqlalchemy import Connection, Executable, bindparam, delete, insert, select, text
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.schema import CreateColumn
 
+from ratchet.ledger.connection import driver_of
 from ratchet.ledger.prebuilt import Param, Prebuilt
 from ratchet.ledger.replication import set_full_identity
 from ratchet.ledger.rows import Transaction
@@ -24,6 +26,12 @@ _INSERT = insert(stages)
 _MADE = select(stages.c.sink, stages.c.relation).filter_by(
     **{name: bindparam(name) for name in ("pipeline", "txid", "epoch")}
 )
+_OWNER = text("select pg_get_userbyid(nspowner) from pg_namespace where nspname = 'ratchet'")
+_IS_LOST = text("""
+    select exists (select from ratchet.stages where pipeline = :pipeline and txid = :txid and epoch = :epoch
+        and not exists (
+            select from pg_class where relnamespace = 'ratchet_stage'::regnamespace and relname = relation::name))
+""")
 
 
 def is_staged(sink: Sink, row: Transaction) -> bool:
@@ -45,6 +53,10 @@ def create(conn: Connection, sinks: Sequence[Sink], row: Transaction) -> None:
         name = conn.dialect.identifier_preparer.quote(relation)
         conn.exec_driver_sql(f"CREATE TABLE {STAGE_SCHEMA}.{name} ({_columns(sink)})")
         set_full_identity(conn, (STAGE_SCHEMA, relation))
+        # The owner takes the backups.
+        grant = sql.SQL("grant select on {} to {}")
+        owner = sql.Identifier(conn.execute(_OWNER).scalar_one())
+        driver_of(conn).execute(grant.format(sql.Identifier(STAGE_SCHEMA, relation), owner))
         values = {"pipeline": row.pipeline, "txid": row.txid, "epoch": row.epoch}
         conn.execute(_INSERT, {**values, "sink": sink.name, "relation": relation})
 
@@ -64,6 +76,11 @@ def relations(conn: Connection, sinks: Sequence[Sink], row: Transaction) -> dict
         # Dead letters are always staged, so the epoch has made its choice.
         homes |= {sink.name: sink.home for sink in sinks if hidden.is_possible(sink, row)}
     return homes | {name: (STAGE_SCHEMA, relation) for name, relation in made.items()}
+
+
+def is_lost(conn: Connection, row: Transaction) -> bool:
+    """Return whether a staging table of the row's epoch is missing, as after restoring a dump that excludes them."""
+    return conn.execute(_IS_LOST, {"pipeline": row.pipeline, "txid": row.txid, "epoch": row.epoch}).scalar_one()
 
 
 def drop(conn: Connection, relation: str) -> None:
