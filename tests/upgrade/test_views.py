@@ -4,6 +4,7 @@ import psycopg
 import pytest
 from psycopg import sql
 
+from ratchet import Append, Json, Pipeline, Topic
 from ratchet.ledger.migrations import HEAD
 from ratchet.operate.migrate import migrate
 
@@ -28,3 +29,20 @@ def test_views_of_every_table_survive(release, ledger_url, tmp_path):
         assert set(conn.execute(COLUMNS, ["monitoring"])) == before
         assert set(conn.execute(COLUMNS, ["ratchet"])) >= before | {("destinations", "gap_step", "int8")}
         assert conn.execute("table monitoring.alembic_version").fetchall() == [(HEAD,)]
+
+
+@pytest.mark.all
+def test_views_and_grants_of_an_append_survive(ledger_url, tmp_path):
+    sinks = "[Append('s', columns='a string', indexes=['a'])]"
+    spec = f"Pipeline(name='p', source=Topic('t', value=Json('a string')), sinks={sinks})"
+    script = "from ratchet import Append, Json, Pipeline, Topic; " + MIGRATE.replace("[]", f"[{spec}]")
+    python(extract(FORMAT_5, tmp_path, "include/ratchet"), "-c", script, ledger_url)
+    sink = Append("s", columns="a string", indexes=["a"])
+    with psycopg.connect(ledger_url, autocommit=True) as conn:
+        conn.execute(
+            "create view report as table s; create materialized view m as table s; grant select on s to public"
+        )
+        spec = Pipeline(name="p", source=Topic("t", value=Json("a string")), sinks=[sink], collation="database")
+        assert not migrate(ledger_url, [spec]).indexes
+        assert conn.execute("select has_table_privilege('public', 's', 'select')").fetchone() == (True,)
+        assert "Limit" in str(conn.execute("explain select max(a) from report").fetchall())

@@ -14,6 +14,7 @@ from ratchet.checks.postgres_values import PostgresValues
 from ratchet.checks.rule import Rule
 from ratchet.ledger.work import Relation
 from ratchet.sinks.catalog import relation_of
+from ratchet.sinks.declared_indexes import DECLARED
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, SENT
 from ratchet.spec.columns import Column
@@ -105,7 +106,11 @@ def table_rules(
 
 def _declared_indexes(table: sa.Table) -> list[list[str]]:
     unique = [list(c.columns) for c in table.constraints if isinstance(c, sa.UniqueConstraint)]
-    whole = [list(i.expressions) for i in table.indexes if i.dialect_options["postgresql"]["where"] is None]
+    whole = [
+        list(table.c[*index.info[DECLARED]] if DECLARED in index.info else index.expressions)
+        for index in table.indexes
+        if index.dialect_options["postgresql"]["where"] is None
+    ]
     # A column with a sort order is wrapped in an expression.
     return [[getattr(getattr(e, "element", e), "name", "") for e in fields] for fields in (*unique, *whole)]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -15,6 +16,8 @@ from ratchet.ledger.work import utc
 
 WAIT_SECONDS = 1
 """The lock timeout of one attempt."""
+PAUSE_SECONDS = 0.5
+"""The time between attempts, in which the queries and commits that had to wait can run."""
 TRIES = 300
 """The default number of attempts, which take several minutes in total."""
 
@@ -35,7 +38,9 @@ def retry_on_lock(
     blocking sessions. Raises Locked after the last attempt.
     """
     holders = ""
-    for _ in range(tries or TRIES):
+    for attempt in range(tries or TRIES):
+        if attempt:
+            time.sleep(PAUSE_SECONDS)
         try:
             with ledger.begin(dry_run=dry_run) as conn:
                 conn.execute(text("select set_config('lock_timeout', :limit, true)"), {"limit": f"{WAIT_SECONDS}s"})

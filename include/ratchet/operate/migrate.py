@@ -32,6 +32,7 @@ from ratchet.operate.migration import direct_schemas, older_event_times, source_
 from ratchet.operate.migration.new_tables import inheriting_privileges
 from ratchet.operate.migration.remembered_roles import RememberedRoles
 from ratchet.operate.migration.totals import migrate_totals
+from ratchet.operate.migration.vacuum import disable_truncation
 from ratchet.operate.periods.registration import register_periods
 from ratchet.operate.replays import advice as replay_advice
 from ratchet.operate.replays import missing_history
@@ -159,6 +160,9 @@ def migrate(
         )
         done = replace(retry_on_lock(ledger.unchecked(), change, say, dry_run=dry_run, tries=tries), dry_run=dry_run)
         refused = {each.pipeline for each in done.refused}
+        if not dry_run:
+            with ledger.begin() as conn:
+                disable_truncation(conn, say)
         if inspect_keys and not dry_run:
             for spec in (spec for spec in specs if spec.name not in refused):
                 inspect_keys(ledger, spec)
@@ -313,7 +317,7 @@ def _bring(conn: Connection, spec: Pipeline, who: str, say: Callable[[str], None
     made = [
         format1_sinks.convert(conn, spec.name, sink, say)
         if format1_sinks.is_pending(conn, spec.name, sink)
-        else tables.create(conn, spec.name, sink)
+        else tables.create(conn, spec.name, sink, spec.collation)
         for sink in sinks
     ]
     for sink, each in zip(sinks, made, strict=True):
@@ -321,7 +325,9 @@ def _bring(conn: Connection, spec: Pipeline, who: str, say: Callable[[str], None
     made = migrate_totals(conn, spec, rules, made, who)
     after = _columns(conn, sinks)
     changed = {of: {"before": held, "after": after[of]} for of, held in before.items() if after.get(of) != held}
-    if changed:
+    # Change cursors rely on this event for rows that no commit has changed.
+    known = {sink.name for sink in sinks if sink.table in rules}
+    if changed or any(each.sink in known and (each.computed_from or each.tables) for each in made):
         why = "; ".join(str(each).removeprefix(f"{spec.name}: ") for each in made if each.is_change)
         record_migration(conn, spec.name, who=who, detail={"why": why, "tables": changed})
     return made

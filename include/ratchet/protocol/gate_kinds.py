@@ -223,6 +223,10 @@ class Condition(Gate, frozen=True):
         tables: list[CTE] = []
         for name, (sink, rows) in of.tables.items():
             query = delta.select_rows(rows, sink)
+            # A load must compare text as a replay does, whose staging table always has this collation.
+            query = query.with_only_columns(
+                *(c.collate("C").label(c.name) if c.name in sink.unsorted_text else c for c in query.selected_columns)
+            )
             if with_counts:
                 tables.append(with_estimate(query, rows.count).cte(name).prefix_with("NOT MATERIALIZED"))
             else:

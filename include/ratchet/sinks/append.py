@@ -5,14 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 from functools import cache
-from hashlib import sha256
 from typing import Annotated, ClassVar, Literal
 
 import sqlalchemy as sa
 from pydantic import Field, field_validator, model_validator
 from sqlalchemy import ColumnElement, Connection, FromClause, MetaData, Table, delete
 
-from ratchet.sinks import delta, hidden
+from ratchet.sinks import declared_indexes, delta, hidden
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.direct import Direct
 from ratchet.sinks.planning import by_index
@@ -23,6 +22,7 @@ from ratchet.sinks.user_table import Copied, target_table
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.declaration import sink_columns
 from ratchet.spec.destination import DeclaredDestination, OneDestination, To, listed
+from ratchet.spec.types import STRING
 
 VACUUM = {
     "autovacuum_vacuum_insert_threshold": 1_000_000,
@@ -51,7 +51,8 @@ class Append(Kept, frozen=True):
     columns: str
     """The columns of the table, as `"id bigint not null, at timestamp"`."""
     indexes: tuple[str, ...] = ()
-    """Indexes of the table behind the view, each a list of columns, as `"customer_id, at"`."""
+    """[Indexes](../guides/querying.md#indexes) of the table behind the view, each a list of columns, as
+    `"customer_id, at desc"` or `"_partition, _offset"`."""
     existing: bool = False
     """Whether the table is one of your own: each commit copies its rows into it, and you index it yourself."""
     keep: Annotated[timedelta, Field(gt=timedelta(0))] | None = None
@@ -77,11 +78,8 @@ class Append(Kept, frozen=True):
 
     @model_validator(mode="after")
     def _indexes_fit(self) -> Append:
-        known = [c.name for c in self.fields]
-        for index in self.indexes:
-            for name in _names(index):
-                if name not in known:
-                    raise ValueError(f"indexes: {name!r} is not declared in columns: {', '.join(known)}")
+        if self.indexes:
+            declared_indexes.check(self.indexes, self.target.c.keys())
         if self.existing and self.indexes:
             raise ValueError(
                 "indexes: ratchet does not index an existing table; remove indexes and create them yourself"
@@ -138,11 +136,11 @@ class Append(Kept, frozen=True):
 
     @property
     def renamed_indexes(self) -> dict[str, str]:
-        was, table = dict(self.renamed), self.home[1]
-        pairs = {
-            _index(table, names): _index(table, [was.get(n, n) for n in names]) for names in map(_names, self.indexes)
-        }
-        return {new: old for new, old in pairs.items() if new != old}
+        return declared_indexes.old_names(self.rows_table, self.indexes, dict(self.renamed))
+
+    @property
+    def unsorted_text(self) -> list[str]:
+        return [column.name for column in self.fields if column.type == STRING]
 
     @property
     def tables(self) -> tuple[Table, ...]:
@@ -181,17 +179,6 @@ class Append(Kept, frozen=True):
         return f"every row, once{kept}: `{self.columns}`"
 
 
-def _names(index: str) -> list[str]:
-    return [name.strip() for name in index.split(",")]
-
-
-def _index(table: str, names: list[str]) -> str:
-    """The name of the index of these columns."""
-    # `a, b` and a column `a_b` are two indexes.
-    mark = "" if len(names) == 1 else f"_{sha256(','.join(names).encode()).hexdigest()[:6]}"
-    return delta.index_name(table, f"by_{'_'.join(names)}{mark}")
-
-
 @cache
 def _delta(sink: Append) -> Table:
     """The same object each time, so that SQLAlchemy compiles a statement about it once."""
@@ -206,7 +193,5 @@ def _delta(sink: Append) -> Table:
         postgresql_using="brin",
         postgresql_ops={"_txid": "int8_minmax_multi_ops"},
     )
-    for index in sink.indexes:
-        names = _names(index)
-        sa.Index(_index(table.name, names), *(table.c[name] for name in names))
+    declared_indexes.add(table, sink.indexes, has_view=True)
     return table

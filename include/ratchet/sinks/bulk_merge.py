@@ -43,7 +43,8 @@ _IS_SUPPORTED = text("""
     select not (relhastriggers or relhasrules or relrowsecurity or relhassubclass) and not exists (
         select from pg_attribute t join pg_attribute d using (attname)
         where t.attrelid = c.oid and d.attrelid = cast(:delta as regclass) and not t.attisdropped
-        and (t.atttypid, t.atttypmod, t.attcollation) <> (d.atttypid, d.atttypmod, d.attcollation)
+        and ((t.atttypid, t.atttypmod) <> (d.atttypid, d.atttypmod)
+            or t.attcollation not in (d.attcollation, cast('pg_catalog."default"' as regcollation)))
     )
     from pg_class c where c.oid = cast(:table as regclass)
 """)
@@ -60,7 +61,8 @@ class Update:
 def is_supported(conn: Connection, table: Table, delta: Table) -> bool:
     """Return whether MERGE is equivalent to INSERT ... ON CONFLICT on this table.
 
-    The latter compares a row only after insert triggers and the conversion to the table's types and collations.
+    The latter compares a row only after insert triggers and the conversion to the table's types and collations. The
+    database's own collation is harmless, because only columns that no merge compares can have it.
     """
     quote = conn.dialect.identifier_preparer.format_table
     return conn.execute(_IS_SUPPORTED, {"table": quote(table), "delta": quote(delta)}).scalar_one()

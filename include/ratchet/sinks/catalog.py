@@ -14,6 +14,11 @@ from ratchet.sinks.types import TXID
 
 TABLES = ("r", "p", "f")
 """The `relkind` values of ordinary, partitioned and foreign tables."""
+IS_SINK_KEY = (
+    "(indisprimary and indexrelid::regclass::text ~ '(_key|[$][0-9a-f]+)\"?$'"
+    " and not exists (select from pg_attribute where attrelid = indrelid and attname = '_topic'))"
+)
+"""Whether a row of pg_index is the primary key that ratchet gave a keyed sink. Only an Append has `_topic`."""
 
 
 def kind_of(conn: Connection, schema: str, name: str) -> str | None:
@@ -36,7 +41,7 @@ class CatalogColumn:
     """The type name in upper case, with the collation if it is not the type's default."""
     nullable: bool
     is_key: bool
-    """Whether the column is in a unique index that treats nulls as distinct, such as a primary key."""
+    """Whether the column is in a user's unique index that treats nulls as distinct, such as a primary key."""
     has_default: bool
     is_filled: bool
     """Whether the column is GENERATED ALWAYS and so cannot be written."""
@@ -55,10 +60,11 @@ def columns(conn: Connection, relation: Relation) -> dict[str, CatalogColumn]:
 def columns_of(conn: Connection, relations: Iterable[Relation]) -> dict[Relation, dict[str, CatalogColumn]]:
     """Return the columns of each table or view that exists."""
     query = sa.text(
-        "select n.nspname, c.relname, a.attname, upper(format_type(a.atttypid, a.atttypmod))"
+        "select n.nspname, c.relname, a.attname, upper(format_type(a.atttypid, a.atttypmod))"  # noqa: S608
         " || coalesce(' COLLATE \"' || l.collname || '\"', '') as type, not a.attnotnull as nullable, exists"
         " (select from pg_index i where i.indrelid = c.oid and i.indisunique and not i.indnullsnotdistinct"
-        " and a.attnum = any (i.indkey)) as is_key, a.atthasdef or a.attidentity <> '' as has_default,"
+        f" and not {IS_SINK_KEY} and a.attnum = any (i.indkey)) as is_key,"
+        " a.atthasdef or a.attidentity <> '' as has_default,"
         " a.attidentity = 'a' or a.attgenerated <> '' as is_filled"
         " from unnest(cast(:schemas as text[]), cast(:names as text[])) as wanted (schema, name)"
         " join pg_namespace n on n.nspname = wanted.schema"

@@ -19,7 +19,7 @@ from ratchet.sinks.port import Delta, Rows, Touched
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.declaration import optional_sink_columns, sink_columns
-from ratchet.spec.types import is_scalar
+from ratchet.spec.types import STRING, is_scalar
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -62,6 +62,10 @@ class First(Keyed, frozen=True):
     def fields(self) -> tuple[Column, ...]:
         """The declared columns besides the key."""
         return parse_columns(self.columns) if self.columns else ()
+
+    @property
+    def unsorted_text(self) -> list[str]:
+        return [column.name for column in self.fields if column.type == STRING]
 
     @property
     def deduplicates_by(self) -> tuple[str, ...]:

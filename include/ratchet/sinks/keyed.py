@@ -30,7 +30,7 @@ from sqlalchemy.exc import IntegrityError
 from ratchet.errors import StageMismatch
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.work import counted
-from ratchet.sinks import bulk_merge, changed_keys, delta, erasures, exchanged, fingerprints
+from ratchet.sinks import bulk_merge, changed_keys, declared_indexes, delta, erasures, exchanged, fingerprints
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.key_search import KeySearch, addressed, in_deltas, is_among, without_index
 from ratchet.sinks.keys import count_rows, has_null, key_hash, matches_in, same_keys, temporary, txid_of_key
@@ -57,6 +57,20 @@ class Keyed(Sink, frozen=True):
     to: To = ()
     """Where the rows of its keys go besides, commit by commit: a `Table` in another database, a `KafkaTopic`, a
     `DeltaLake`, an `Iceberg`, or a list of such. The key must be `not null`."""
+    indexes: tuple[str, ...] = ()
+    """Further [indexes](../guides/querying.md#indexes) of the table, each a list of its columns, as `"city, at desc"`
+    or `"_txid"`."""
+
+    @model_validator(mode="after")
+    def _indexes_fit(self) -> Self:
+        if self.indexes:
+            declared_indexes.check(self.indexes, [column.name for column in (*self.state, TXID)])
+        return self
+
+    @property
+    def renamed_indexes(self) -> dict[str, str]:
+        old_columns = dict(pair for new, old in self.renamed for pair in self.stored_as(new, old).items())
+        return declared_indexes.old_names(self.target, self.indexes, old_columns)
 
     @model_validator(mode="after")
     def _can_be_sent(self) -> Self:
@@ -488,8 +502,12 @@ class Keyed(Sink, frozen=True):
         fresh = fresh.subquery("fresh")
         base = temporary(conn, self._named("base"), deltas.columns)
         for same_key in same_keys(deltas, fresh, names):
-            old = in_deltas(deltas, fresh, same_key, txid_of_key(deltas) <= until)
-            conn.execute(insert(base).from_select(columns, old))
+            old = in_deltas(deltas, fresh, same_key, txid_of_key(deltas) <= until).subquery("old")
+            old = select(old, func.count().over(partition_by=[*old.c[*names]]).label("_versions")).subquery("counted")
+            # A key with one live row is merged already.
+            can_shrink = (old.c._versions > 1) | old.c.get(DELETED.name, sa.false())
+            conn.execute(insert(base).from_select(columns, select(*old.c[*columns]).where(can_shrink)))
+        fresh = select(*base.c[*names]).distinct().subquery("fresh")
         same = and_(same_keys(deltas, base, names)[0], txid_of_key(deltas) == base.c._txid)
         gone = conn.execute(delete(deltas).where(same)).rowcount
         rows = addressed(deltas)
@@ -596,6 +614,7 @@ def _target(sink: Keyed) -> Table:
     unique = sa.UniqueConstraint(*sink.key_names, name=f"{name}_key", postgresql_nulls_not_distinct=True)
     columns = map(sql_column, (*sink.state, TXID))
     table = Table(name, MetaData(), *columns, unique, schema=schema)
+    declared_indexes.add(table, sink.indexes, has_view=False)
     return with_storage_parameters(table, {"fillfactor": sink.fillfactor})
 
 

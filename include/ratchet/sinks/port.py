@@ -236,8 +236,13 @@ class Sink(DeclaredSink, ABC, frozen=True):
 
     @property
     def renamed_indexes(self) -> dict[str, str]:
-        """{index of the delta table: what it was called}, where its name comes from columns that are renamed."""
+        """{index of its first table: what it was called}, where its name comes from columns that are renamed."""
         return {}
+
+    @property
+    def unsorted_text(self) -> list[str]:
+        """The text columns of its first table whose sort order affects no result."""
+        return []
 
     def noted(self, of: Delta) -> Applied:
         """What a commit notes of a delta."""

@@ -19,7 +19,18 @@ from ratchet.ledger.work import Relation
 from ratchet.sinks import catalog, views
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.port import Sink
-from ratchet.sinks.schema import compatibility, indexes, merge_rules, ownership, recreation, renames, widening
+from ratchet.sinks.schema import (
+    collations,
+    compatibility,
+    indexes,
+    merge_rules,
+    ownership,
+    primary_keys,
+    recreation,
+    renames,
+    widening,
+)
+from ratchet.sinks.schema.collations import Collation
 from ratchet.sinks.schema.names import create_table, is_blocked, vacate
 from ratchet.sinks.schema.renames import Rename
 from ratchet.sinks.schema.validation import unknown_destinations
@@ -91,7 +102,7 @@ class Made:
         return f"{self.pipeline}: {self.sink}: {', '.join(made) or 'up to date'}"
 
 
-def create(conn: Connection, pipeline: str, sink: Sink) -> Made:
+def create(conn: Connection, pipeline: str, sink: Sink, collation: Collation = "C") -> Made:
     """Bring a sink's tables to what the spec says, and its view.
 
     Missing tables and columns are made, columns are renamed where the spec says what they were called, columns of ours
@@ -100,6 +111,8 @@ def create(conn: Connection, pipeline: str, sink: Sink) -> Made:
     are the pipeline's. Raises NotMigrated where they are another's, hold other types, or where the spec gives their
     deltas another meaning.
     """
+    if unchanged := _if_current(conn, pipeline, sink):
+        return unchanged
     merge_rules.lock(conn, pipeline, sink)
     try:
         due = _look(conn, pipeline, sink)
@@ -108,10 +121,24 @@ def create(conn: Connection, pipeline: str, sink: Sink) -> Made:
             if not (_forgot_unused if _is_unused(conn, pipeline, sink) else _dropped_empty)(conn, pipeline, sink):
                 raise
             due = _look(conn, pipeline, sink)
-            _carry_out(conn, pipeline, sink, due)
+            _carry_out(conn, pipeline, sink, due, collation)
     else:
-        _carry_out(conn, pipeline, sink, due)
+        _carry_out(conn, pipeline, sink, due, collation)
     return due.made
+
+
+def _if_current(conn: Connection, pipeline: str, sink: Sink) -> Made | None:
+    """Return the result of `create` if it needs no lock. Only indexes may be missing, which are built later."""
+    try:
+        due = _look(conn, pipeline, sink)
+    except NotMigrated:
+        return None
+    if replace(due.made, indexes=()).is_change or due.before != merge_rules.updated(sink, due.before, due.fresh):
+        return None
+    revisable = {row.destination: row.can_revise for row in steps.destinations_of(conn, pipeline)}
+    if any(revisable[each.address] != _can_revise(sink, each) for each in sink.destinations):
+        return None
+    return None if sink.is_view and sink.tables and not views.is_current(conn, pipeline, sink) else due.made
 
 
 def differences(conn: Connection, pipeline: str, sink: Sink) -> Made:
@@ -196,7 +223,7 @@ def _look(conn: Connection, pipeline: str, sink: Sink) -> _Due:
     )
 
 
-def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due) -> None:
+def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due, collation: Collation) -> None:
     made = due.made
     # Under the commit lock: what is decided before has no step for them, and what is decided after has.
     line = lock_pipeline(conn, pipeline) if made.destinations else None
@@ -213,17 +240,23 @@ def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due) -> None:
     renames.apply(conn, sink, made.renamed)
     for table in sink.tables:
         name = ".".join(catalog.relation_of(table))
+        is_visible = catalog.relation_of(table) == sink.table
+        new_text = collations.new_default_columns(conn, sink, table, collation)
         if table not in due.existing:
             create_table(conn, table)
-            replication.set_identity(conn, catalog.relation_of(table))
+            if not (is_visible and primary_keys.promote(conn, sink)):
+                replication.set_identity(conn, catalog.relation_of(table))
         for column in [column for of, column in made.columns if of == name]:
             _add(conn, table, column)
+        collations.set_default(conn, table, new_text)
         for column in [column for of, column in made.nullable if of == name]:
             replication.prepare_nullable(conn, catalog.relation_of(table), column)
+            if is_visible:
+                primary_keys.prepare_nullable(conn, sink, column)
             where = sql.Identifier(*catalog.relation_of(table)), sql.Identifier(column)
             catalog.driver(conn).execute(sql.SQL("alter table {} alter column {} drop not null").format(*where))
     widening.apply(conn, pipeline, sink, made.widened)
-    if sink.is_view and sink.tables:
+    if sink.is_view and sink.tables and not views.is_current(conn, pipeline, sink):
         vacate(conn, sink.table)
         shown = catalog.columns(conn, sink.table)
         views.create(conn, pipeline, sink, list(shown))

@@ -24,7 +24,7 @@ from ratchet.sinks.types import DELETED, POSITION, TXID
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.declaration import optional_sink_columns, sink_columns
 from ratchet.spec.source import Topic
-from ratchet.spec.types import is_scalar
+from ratchet.spec.types import STRING, is_scalar
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -101,6 +101,10 @@ class Upsert(Keyed, frozen=True):
     def fields(self) -> tuple[Column, ...]:
         """The declared columns beside the key."""
         return parse_columns(self.columns) if self.columns else ()
+
+    @property
+    def unsorted_text(self) -> list[str]:
+        return [column.name for column in self.fields if column.type == STRING and column.name != self.order]
 
     @property
     def needs_key(self) -> bool:

@@ -10,11 +10,17 @@ from psycopg import sql
 from sqlalchemy import Connection
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger.schema import heads, topics
 from ratchet.ledger.topics import PER_TOPIC
 from ratchet.sinks import catalog, hidden
 from ratchet.sinks.port import Sink
 
+_TOPIC = """
+(select jsonb_agg(t.topic order by slot)
+    from generate_series(0, (select max(number) + 1 from ratchet.topics where pipeline = {pipeline}) * {sources}) slot
+    left join ratchet.topics t on t.pipeline = {pipeline} and t.number * {sources} + t.source = slot
+) ->> (d._partition / {per} * {sources} + d._source) as _topic
+"""
+"""Looks up the name in an array that each query builds once. With a join, min() and max() could not use an index."""
 _ATTACHED = """
 select distinct pg_describe_object(classid, objid, 0) from pg_depend d
 where refclassid = 'pg_class'::regclass and refobjid = {0}::regclass and deptype = 'a' order by 1
@@ -62,25 +68,8 @@ from pg_class v where v.relkind = 'v' and pg_has_role(v.relowner, 'usage')
 
 def create(conn: Connection, pipeline: str, sink: Sink, existing: list[str]) -> None:
     """Create or replace the view. Its `existing` columns keep their order, and new ones follow."""
-    wanted = [c.name for c in sink.target.columns]
-    names = [*existing, *(name for name in wanted if name not in existing)]
-    columns = [_column(name) for name in names]
-    statement = sql.SQL(
-        "create or replace view {view} as select {columns} from {rows} d "
-        # The join key is unique, so the planner removes the join unless the query uses _topic.
-        "left join {topics} t on t.pipeline = {pipeline} and t.source = d._source and t.number = d._partition / {per} "
-        # PostgreSQL estimates that a comparison with an unknown value selects a third of the rows, and would read the
-        # whole table through the BRIN index. The CASE rules out the index and gives a sequential scan.
-        "where case when {visible} then d._txid end <= (select txid from {heads} where pipeline = {pipeline})"
-    ).format(
-        view=sql.Identifier(*sink.table),
-        columns=sql.SQL(", ").join(columns),
-        rows=sql.Identifier(*sink.home),
-        topics=sql.Identifier(str(topics.schema), topics.name),
-        visible=hidden.visible_sql(sink.home),
-        per=sql.Literal(PER_TOPIC),
-        heads=sql.Identifier(str(heads.schema), heads.name),
-        pipeline=sql.Literal(pipeline),
+    statement = sql.SQL("create or replace view {} as {}").format(
+        sql.Identifier(*sink.table), _query(pipeline, sink, existing)
     )
     driver = conn.connection.driver_connection
     assert driver is not None, "the connection must be open"
@@ -88,6 +77,21 @@ def create(conn: Connection, pipeline: str, sink: Sink, existing: list[str]) -> 
     driver.execute(statement)
     for (restore,) in options:
         driver.execute(restore)
+
+
+def is_current(conn: Connection, pipeline: str, sink: Sink) -> bool:
+    """Return whether the view exists and `create` would not change it. This does not block its readers."""
+    if not (existing := list(catalog.columns(conn, sink.table))):
+        return False
+    driver, candidate = catalog.driver(conn), sql.Identifier(sink.home[0], "candidate view")
+    names = [each.as_string() for each in (candidate, sql.Identifier(*sink.table))]
+    with conn.begin_nested() as savepoint:
+        driver.execute(sql.SQL("create view {} as {}").format(candidate, _query(pipeline, sink, existing)))
+        (is_same,) = driver.execute(
+            "select pg_get_viewdef(%s::regclass) = pg_get_viewdef(%s::regclass)", names
+        ).fetchone()
+        savepoint.rollback()
+    return is_same
 
 
 @contextmanager
@@ -122,9 +126,27 @@ def recreating(conn: Connection, pipeline: str, sink: Sink, changed: Sequence[st
         driver.execute(statement)
 
 
-def _column(name: str) -> sql.Composable:
+def _query(pipeline: str, sink: Sink, existing: list[str]) -> sql.Composed:
+    names = dict.fromkeys([*existing, *sink.target.c.keys()])
+    return sql.SQL(
+        # A view of a single table would accept writes. The planner removes the empty subquery.
+        "select {columns} from {rows} d, (select) read_only "
+        # The planner expects IS NOT NULL to keep nearly all rows, but a comparison with the head only a third, which it
+        # would read through the BRIN index.
+        "where case when d._txid <= (select txid from ratchet.heads where pipeline = {pipeline}) and {visible} "
+        "then true end is not null"
+    ).format(
+        columns=sql.SQL(", ").join(_column(pipeline, name) for name in names),
+        rows=sql.Identifier(*sink.home),
+        visible=hidden.visible_sql(sink.home),
+        pipeline=pipeline,
+    )
+
+
+def _column(pipeline: str, name: str) -> sql.Composable:
     if name == "_topic":
-        return sql.SQL("t.topic as _topic")
+        sources = sql.SQL("(select max(source) + 1 from ratchet.topics where pipeline = {})").format(pipeline)
+        return sql.SQL(_TOPIC).format(pipeline=pipeline, sources=sources, per=PER_TOPIC)
     if name == "_partition":
         # Show Kafka's partition number within the topic.
         return sql.SQL("d._partition % {} as _partition").format(sql.Literal(PER_TOPIC))

@@ -119,6 +119,9 @@ class Pipeline(Declaration, frozen=True):
     topic_pattern: str | None = None
     """With `routes`: a regular expression for the whole names of the topics that should have a route. `ratchet status`
     names those that have none. It does not change which topics are read."""
+    collation: Literal["C", "database"] = "C"
+    """How readers [compare and sort text](../guides/querying.md#text) in new sink tables: by bytes, or as in the rest
+    of the database. Existing tables and keys keep their collation."""
 
     _check_pattern = field_validator("topic_pattern")(check_pattern)
 

@@ -13,6 +13,8 @@ _INDENT = "    "
 
 def setting_lines(columns: Sequence[Column]) -> Iterator[str]:
     """Yield the last arguments of `Pipeline`, given the source columns of all its topics."""
+    yield f"{_INDENT}# Queries compare and sort text as in the rest of the database."
+    yield f'{_INDENT}collation="database",'
     yield f"{_INDENT}# Stores whole records in the ledger database, so that backfills outlast Kafka's retention."
     yield f"{_INDENT}keep_records=timedelta(days=400),"
     for text in (

@@ -155,16 +155,22 @@ def check(
         )
 
 
+def updated(sink: Sink, before: dict[str, Any] | None, new_renames: Sequence[Rename]) -> dict[str, object]:
+    """Return the merge rules after a migration, as the ledger stores them."""
+    renamed = [list(each) for each in (*renames.from_rules(before), *new_renames)]
+    fold = {**sink.meaning, "renamed": renamed} if renamed else sink.meaning
+    if "types" in (before or {}):
+        types = {column.name: str(column.type) for column in sink.declared}
+        fold = {**fold, "types": {name: kind for name, kind in types.items() if widening.number_type(kind)}}
+    return fold
+
+
 def register(
     conn: Connection, pipeline: str, sink: Sink, before: dict[str, Any] | None, new_renames: Sequence[Rename]
 ) -> None:
     """Record the pipeline that owns the sink's tables, and their merge rules."""
     schema, name = sink.table
-    renamed = [*renames.from_rules(before), *new_renames]
-    fold = {**sink.meaning, "renamed": renamed} if renamed else sink.meaning
-    if "types" in (before or {}):
-        types = {column.name: str(column.type) for column in sink.declared}
-        fold = {**fold, "types": {name: kind for name, kind in types.items() if widening.number_type(kind)}}
+    fold = updated(sink, before, new_renames)
     conn.execute(
         upsert(targets)
         .values(schema=schema, name=name, pipeline=pipeline, fold=fold)

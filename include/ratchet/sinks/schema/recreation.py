@@ -23,10 +23,10 @@ select pg_describe_object(tableoid, oid, 0) from (
     union select tableoid, oid from pg_rewrite where ev_class = {0} and rulename <> '_RETURN'
     union select tableoid, oid from pg_constraint where conrelid = {0} and contype in ('c', 'f', 'x')
     union select 'pg_class'::regclass::oid, indexrelid from pg_index
-        where indrelid = {0} and indisunique and not indnullsnotdistinct) attached
+        where indrelid = {0} and indisunique and not indnullsnotdistinct and not {1}) attached
 union select 'row-level security on ' || oid::regclass from pg_class where oid = {0} and relrowsecurity order by 1
 """
-"""The objects that affect results and that DROP would remove. A sink's own unique index has NULLS NOT DISTINCT."""
+"""The objects that affect results and that DROP would remove. A sink's own key is not among them."""
 _GRANTS = """
 select format('grant %s on %s to %s %s', privilege_type, oid::regclass,
     coalesce(nullif(grantee, 0)::regrole::text, 'public'), case when is_grantable then 'with grant option' end)
@@ -62,4 +62,4 @@ def _read(conn: Connection, query: LiteralString, relation: Relation) -> list[st
     oid = sql.SQL(
         "(select c.oid from pg_class c join pg_namespace n on n.oid = relnamespace where nspname = {} and relname = {})"
     ).format(*relation)
-    return [text for (text,) in catalog.driver(conn).execute(sql.SQL(query).format(oid))]
+    return [text for (text,) in catalog.driver(conn).execute(sql.SQL(query).format(oid, sql.SQL(catalog.IS_SINK_KEY)))]

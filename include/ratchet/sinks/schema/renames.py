@@ -124,7 +124,7 @@ def apply(conn: Connection, sink: Sink, renamed: Sequence[Renamed]) -> None:
     for relation in map(catalog.relation_of, sink.tables):
         _alter(conn, relation, [(old, new) for table, old, new in renamed if table == ".".join(relation)])
     for new, old in sink.renamed_indexes.items():
-        rename_index(conn, sink.home, old, new)
+        rename_index(conn, catalog.relation_of(sink.tables[0]), old, new)
 
 
 def _columns_to_rename(

@@ -158,9 +158,12 @@ def apply(conn: Connection, pipeline: str, sink: Sink, changes: Sequence[Widened
                 _alter(conn, table, [change.column for change in changes if change.table == name])
     except (errors.DependentObjectsStillExist, errors.FeatureNotSupported) as error:
         dependents = "; ".join((error.diag.message_detail or str(error)).splitlines()).replace("rule _RETURN on ", "")
+        alternative = (
+            " A view that uses no widened column can stay if you grant its owner's role to the migrating role."
+        )
         raise NotMigrated(
             f"{_problem(sink, changes)}, because {dependents}. Drop the dependent objects, migrate, and create them "
-            "again."
+            f"again.{alternative if has_view else ''}"
         ) from error
     except errors.NumericValueOutOfRange:
         raise NotMigrated(
