@@ -1,4 +1,4 @@
-"""The doctor's remedy hides uncommitted rows from a reader's functions, and survives migrations."""
+"""The doctor's remedy hides uncommitted rows from a reader's functions, and a barrier survives migrations."""
 
 import psycopg
 import pytest
@@ -17,11 +17,11 @@ def declare(columns):
     return Pipeline(name="sales", source=Topic("t", value=Json(columns)), sinks=[Append("sales", columns=columns)])
 
 
-def observed(box):
+def observed(box, view="sales"):
     values = []
     with psycopg.connect(box.url) as conn:
         conn.add_notice_handler(lambda notice: values.append(int(notice.message_primary)))
-        conn.execute("select from sales where notice(v)")
+        conn.execute(f"select from {view} where notice(v)")  # noqa: S608
     return sorted(values)
 
 
@@ -37,6 +37,8 @@ def test_barrier(postgres, grant):
         (finding,) = check_views(box._ledger)
         assert f"{grant.split()[-1]} can observe" in finding.what and observed(box) == [1, 2]
         box.query(finding.remedy.split("`")[1])
+        assert observed(box, "sales_restricted") == [1]
+        box.query("drop view sales_restricted; alter view sales set (security_barrier)")
         assert observed(box) == [1]
         box.commit()
         for columns in ("v int, added int", "v bigint, added int"):

@@ -20,13 +20,29 @@ select coalesce(relid::oid, c.oid) as oid, array_agg(distinct pubname::text) as 
 from pg_publication_tables t join pg_publication using (pubname) join pg_namespace n on nspname = t.schemaname
 join pg_class c on relnamespace = n.oid and relname = t.tablename left join pg_partition_tree(c.oid) on true group by 1
 """
+_OMITTED_VIEWS = """
+select pubname, t.schema, t.name from pg_publication p join pg_publication_namespace on pnpubid = p.oid
+join pg_namespace n on n.oid = pnnspid join ratchet.targets t on t.schema = nspname and t.fold ->> 'shows' = 'view'
+where not exists (
+    select from pg_publication_tables d
+    where d.pubname = p.pubname and schemaname = 'ratchet_delta' and tablename = t.schema || '.' || t.name)
+order by 1, 2, 3
+"""
 
 
 def check_publications(ledger: Ledger) -> Iterator[Finding]:
     with ledger.begin() as conn:
         published = {row.oid: row for row in conn.execute(text(_PUBLISHED))}
         tables = [table for table in written_tables(conn) if table.oid in published]
-    findings: list[Finding] = []
+        omitted = conn.execute(text(_OMITTED_VIEWS)).all()
+    findings = [
+        warning(
+            "publication",
+            f"publication {publication} omits {sql_name(schema, name)}, because an Append is a view",
+            "If subscribers need its rows, deliver them with to=Table(…), or see docs/guides/querying.md.",
+        )
+        for publication, schema, name in omitted
+    ]
     uncommitted: dict[str, list[str]] = {}
     for table in tables:
         (schema, name), quoted, entry = table.relation, sql_name(*table.relation), published[table.oid]

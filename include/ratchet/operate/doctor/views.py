@@ -32,17 +32,26 @@ _EXPOSED = text("""
     group by 1, 2 order by 1, 2
 """)
 """A role that can read dead letters is already trusted with records that no sink shows."""
+_ROW_SECURITY = text("select relname from pg_class where relnamespace = to_regnamespace(:delta) and relrowsecurity")
 
 
 def check_views(ledger: Ledger) -> Iterator[Finding]:
     with ledger.begin() as conn:
         exposed = conn.execute(_EXPOSED, {"delta": DELTA_SCHEMA}).all()
+        secured = conn.scalars(_ROW_SECURITY, {"delta": DELTA_SCHEMA}).all()
+    for table in (sql_name(DELTA_SCHEMA, name) for name in secured):
+        yield warning(
+            "views",
+            f"row-level security on {table} does not filter the sink, and stops the loads of roles that it applies to",
+            f"Run `ALTER TABLE {table} DISABLE ROW LEVEL SECURITY`, and filter the sink in a security_barrier view.",
+        )
     for schema, name, readers in exposed:
         view = sql_name(schema, name)
         yield warning(
             "views",
             f"{view} is not a security barrier, so {readers} can observe uncommitted rows with a function in a filter",
-            f"Unless you trust those readers, run `ALTER VIEW {view} SET (security_barrier)`, which slows joins.",
+            f"Unless you trust those readers, run `CREATE VIEW {sql_name(schema, f'{name}_restricted')} WITH "  # noqa: S608
+            f"(security_barrier) AS SELECT * FROM {view}`, and move their privileges to that view.",
         )
     if not exposed:
         yield ok("views", "every sink view that is granted to a restricted reader is a security barrier")
