@@ -39,12 +39,14 @@ from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.delivery.deliver import deliver_pending
+from ratchet.protocol.fold import decide
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spark.servers import Servers as Connections
 from ratchet.spark.tally import Tally
 from ratchet.values.endpoint import Endpoint
+from tests.cursor_reader import CursorReaders
 from tests.mariadb import PASSWORD
 from tests.proof.timestamps import midnight
 
@@ -100,8 +102,9 @@ class Deployment(ExitStack):
         """The txid and revision of each replay that would have lost values."""
         self.attaching: str | None = None
         """The store of a running `attach`, which may detach and attach it at any point."""
-        self._runs = count(1)
+        self._runs, self._cursors = count(1), CursorReaders(self.compared)
         self.enter_context(shortcuts())
+        self.enter_context(patch("ratchet.protocol.commit.decide", self._decide_and_read))
         for name, value in SHORT_RETENTION.items():
             self.enter_context(patch(f"ratchet.{name}", value))
         if salt % 2:
@@ -320,6 +323,7 @@ class Deployment(ExitStack):
         for name, sink in db.sinks.items():
             if sink.kind != DIRECT:
                 self._compare(sink.kind, name, map(Row.of, self.query(f"select * from {name}")), sink.rows())
+        self._read_changes()
         letters = self.query('select txid, partition, "offset" from ratchet.dead_letters')
         self._compare("dead letters", "", (Row(**letter) for letter in letters), db.letters)
         balances = [Row(city=city, amount=amount) for city, amount in db.balances.items() if amount]
@@ -327,6 +331,15 @@ class Deployment(ExitStack):
         self._compare(db.committer or "removed committer", "balances", stored, balances)
         for name, store in self.oracle.stores.items():
             self._compare(self._label(name), name, self.stores[name].rows(), map(self.stores[name].shown, store.rows))
+
+    def _decide_and_read(self, *arguments: Any) -> None:
+        """Read while a commit has written everything, but its database transaction is still open."""
+        decide(*arguments)
+        self._read_changes()
+
+    def _read_changes(self) -> None:
+        sinks = self.query("select name from ratchet.targets where to_regclass(name) is not null")
+        self._cursors.refresh(self._reader, [row["name"] for row in sinks])
 
     def reported_gaps(self) -> set[Entry]:
         with self.ledger.snapshot() as conn:

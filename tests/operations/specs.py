@@ -110,6 +110,10 @@ def grand_totals(db: Database) -> dict[str, str]:
     return {f"{name}_all": name for name in parents if db.variant.grand_totals}
 
 
+def _indexed(sink: Any) -> Any:
+    return sink.model_copy(update={"indexes": ("_txid desc",)})
+
+
 def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
     """Build the spec that declares the oracle's sinks, with `destinations` by store name."""
     sinks = []
@@ -125,6 +129,8 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
                 # The key of totals with destinations cannot be null.
                 sinks[-1] = sinks[-1].model_copy(update={"columns": sinks[-1].columns.replace("city string", CITY)})
     sinks += [Accumulate(name, of=parent, sum=AMOUNT, count="n") for name, parent in grand_totals(db).items()]
+    if db.salt % 3 == 1:
+        sinks = [sink if sink.is_direct or sink.working.brings_table else _indexed(sink) for sink in sinks]
     function = f"{user_code.__name__}:update_balances"
     note = "note string" + f" from {' or '.join(db.note_fields)}" * (db.note_fields != ORIGINAL)
     value = Json(f"city string, {AMOUNT}, {note}, route string")
@@ -146,6 +152,7 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
         max_records=1000,
         slice_records=4,
         max_in_flight=8,
+        collation="database" if db.salt % 3 else "C",
         private=db.variant.private,
         keep_records=RETENTIONS[db.kept.retention],
         event_time="paid_at" if db.kept.has_event_time else None,

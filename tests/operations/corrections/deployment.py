@@ -31,6 +31,7 @@ from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 from ratchet.source.offsets import TopicOffsets
 from ratchet.testing import Endpoint, Sandbox, sandbox
+from tests.cursor_reader import CursorReaders
 from tests.operations.shortcuts import shortcuts
 from tests.proof.kept_records import SimulatedKafka, batch_at
 
@@ -47,6 +48,7 @@ class Deployment(Sandbox):
         self.code, self.history, self._bulk = code, History(), bulk
         self.trace: list[str] = []
         self.compared: Counter[str] = Counter()
+        self._cursors = CursorReaders(self.compared)
         self.snapshots: list[Snapshot] = []
         self.log_start = 0
         """The offset below which Kafka has deleted the records."""
@@ -167,6 +169,7 @@ class Deployment(Sandbox):
                 assertions.check_no_loss(self.history, txid, self.code, is_release=releases is not None)
                 self.history.commit(txid, self.code, is_release=releases is not None)
         self.snapshots.append(self._snapshot())
+        self._cursors.refresh(self._reader, self.code.sinks)
         self.history.partly_filled &= {sink for sink, gap in self.now.gaps.items() if gap}
         self.compared["deleted keys"] += bool(assertions.check_deleted_keys(self.history, self.now))
 

@@ -9,6 +9,7 @@ from random import Random
 
 from structlog.testing import capture_logs
 
+from tests.cursor_reader import CursorReaders
 from tests.operations.machine import Result
 from tests.operations.servers import Servers
 
@@ -23,6 +24,7 @@ STEPS = (
     *("erase_kafka_key", "erase_from_sink"),
 )
 CHECKS = "deleted keys", "erased customers", "erased keys", "changed dates", "complete sequences"
+CHECKS += CursorReaders.CHECKS
 MAX_SINKS = 6
 Choice = tuple[float, str, Iterable[tuple]]
 """A weight, a step and its possible arguments."""

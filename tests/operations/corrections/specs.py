@@ -61,6 +61,7 @@ def pipeline(code: Code, previous: Code) -> Pipeline:
         timezone=ref.ZONE.key,
         event_time="paid_at",
         close=Periods("paid_at", every="day", lateness=timedelta(0)) if code.closes else None,
+        collation="C" if code.csv else "database",
         keep_records="forever",
         keep_deltas=timedelta(0),
     )

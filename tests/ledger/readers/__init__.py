@@ -1,0 +1,1 @@
+"""Sinks as their readers and database administrators use them."""
