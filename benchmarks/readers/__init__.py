@@ -1,0 +1,1 @@
+"""Queries and incremental models on an Append, beside a plain table."""
