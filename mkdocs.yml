@@ -73,6 +73,8 @@ nav:
       - guides/drift.md
       - guides/schema-changes.md
       - guides/querying.md
+      - guides/incremental.md
+      - guides/dbt.md
       - guides/extending.md
   - Operations:
       - operations/deploy.md

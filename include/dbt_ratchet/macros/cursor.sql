@@ -1,0 +1,42 @@
+{#
+  The cursor is the comment of a constraint on the model, so it is committed, dumped and dropped with the rows.
+  Its prefix invalidates it when the model's SQL changes or its table is truncated.
+#}
+
+{% macro saved_cursor(table, sql) %}
+  {% set query %}
+    select split_part(saved, ' ', 2) from pg_constraint, obj_description(oid, 'pg_constraint') saved
+    where conrelid = {{ ratchet.literal(table) }}::regclass and conname = 'ratchet_cursor'
+      and split_part(saved, ' ', 1) = '{{ local_md5(sql) }}/' || pg_relation_filenode(conrelid)
+  {% endset %}
+  {% set rows = run_query(query).rows %}
+  {{ return(rows[0][0] if rows else none) }}
+{% endmacro %}
+
+{% macro save_cursor(table, sql, cursor) %}
+  {% set query %}
+    select '{{ local_md5(sql) }}/' || pg_relation_filenode(relation),
+      exists (select from pg_constraint where conrelid = relation and conname = 'ratchet_cursor')
+    from cast({{ ratchet.literal(table) }} as regclass) relation
+  {% endset %}
+  {% set prefix, has_constraint = run_query(query).rows[0] %}
+  {% call statement('save_cursor') %}
+    {% if not has_constraint %}
+      create index on {{ table }} (_txid);
+      analyze {{ table }};
+      alter table {{ table }} add constraint ratchet_cursor check (true) not valid;
+    {% endif %}
+    comment on constraint ratchet_cursor on {{ table }} is {{ ratchet.literal(prefix ~ ' ' ~ cursor) }}
+  {% endcall %}
+{% endmacro %}
+
+{% macro changes(sink, cursor) %}
+  {% set query %}
+    select to_json(c)::text from ratchet.changes({{ ratchet.literal(sink) }}, {{ ratchet.literal(cursor) }}) c
+  {% endset %}
+  {{ return(fromjson(run_query(query).rows[0][0])) }}
+{% endmacro %}
+
+{% macro literal(value) %}
+  {{ return('null' if value is none else "'" ~ value | string | replace("'", "''") ~ "'") }}
+{% endmacro %}

@@ -1,0 +1,20 @@
+{# Deletes the model's rows that the sink has changed or lost. #}
+{% macro delete_changed(table, sink, changes) %}
+  {% call statement('delete_changed') %}
+    {% if changes.key_columns is none or changes.condition in ('true', 'false') %}
+      delete from {{ table }} where {{ changes.condition }}
+    {% else %}
+      delete from {{ table }} as model where {{ ratchet.is_absent(sink, changes.key_columns) }}
+    {% endif %}
+  {% endcall %}
+{% endmacro %}
+
+{# Whether the sink lacks this version of a row of `model`. Arrays treat nulls as equal, and allow a hash join. #}
+{% macro is_absent(sink, key_columns) %}
+  not exists (
+    select from {{ sink }} as sink where sink._txid = model._txid
+    {% for name in key_columns %}
+      and array[sink.{{ adapter.quote(name) }}] = array[model.{{ adapter.quote(name) }}]
+    {% endfor %}
+  )
+{% endmacro %}

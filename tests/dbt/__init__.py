@@ -1,0 +1,1 @@
+"""The dbt package, with dbt-postgres in its own environment."""
