@@ -70,9 +70,10 @@ def load(reference: str, field: str, *, private: bool = False) -> Any:
         raise
     except Exception as error:
         cause = type(error).__name__
+        is_typo = isinstance(error, ImportError | AttributeError | NameError | SyntaxError)
         if needs_spark(error):
             cause = "its module needs a Spark session"
-        elif not private or isinstance(error, ImportError | AttributeError | NameError | SyntaxError):
+        elif not private or is_typo:
             cause += f": {error}"
         failure = SpecError(f"Pipeline.{field}: {reference!r} cannot be imported: {cause}{_line(error, module)}")
         # The module may read a file or a server that is briefly unavailable.
