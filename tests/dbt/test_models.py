@@ -19,12 +19,15 @@ pytestmark = pytest.mark.all
 QUERIES = {f"copy_{sink}": (sink, "select * from {}") for sink in SINKS} | {
     "small": ("latest", "select id, amount * 2 as twice, _txid from {} where amount < 11 -- 100%"),
     "by_transaction": ("orders", "with o as (select * from {}) select _txid, sum(amount) from o group by 1"),
+    "by_customer": ("orders", "select customer, sum(amount), max(_txid) as _txid from {} group by 1"),
+    "shares": ("latest", "select id, _txid, amount / (select sum(amount) from {0}) as share from {0}"),
 }
 
 
 @pytest.fixture
 def project(shop, roles, tmp_path):
     shop.query("create schema reports; grant all on schema reports to public")
+    roles.do("grant {} to {}", roles.reader, roles.owner)
     return Project(tmp_path / "dbt", roles.url(roles.reader), SINKS)
 
 
@@ -44,7 +47,7 @@ def assert_equal(url, event):
 def test_every_sink_and_event(shop, roles, project, tmp_path):
     for name, model in QUERIES.items():
         add_model(project, name, *model)
-    project.dbt("run")
+    assert set(re.findall(r'"(\w+)" combines rows', project.dbt("run"))) == {"by_customer", "shares"}
     for event, rebuilt in shop.events():
         assert set(re.findall(r'Rebuilding .*"copy_(\w+)"', project.dbt("run"))) == rebuilt, event
         assert_equal(roles.superuser, event)
@@ -86,9 +89,10 @@ def test_models_that_cannot_follow_a_sink(shop, project):
     add_model(project, "other_key", "sums", "select upper(customer) as customer, _txid from {}")
     add_model(project, "joined", "orders", "select o.* from {} o join {{{{ source('shop', 'latest') }}}} l using (id)")
     project.write("models/staged.sql", "select * from {{ source('shop', 'orders') }}")
-    project.write("models/indirect.sql", CONFIG + "select * from {{ ref('staged') }}")
-    named = CONFIG.replace(")", ", meta={'ratchet_sink': 'public.orders'}, indexes=[{'columns': ['id']}])")
-    project.write("models/named.sql", named + "select * from {{ ref('staged') }}")
+    indexed = CONFIG.replace(")", ", indexes=[{'columns': ['id']}])")
+    project.write("models/indirect.sql", indexed + "select * from {{ ref('staged') }}")
+    project.write("models/lagging.sql", "{{ config(materialized='table') }} select * from {{ ref('staged') }}")
+    project.write("models/from_table.sql", CONFIG + "select * from {{ ref('lagging') }}")
     output = project.dbt("run", status=1)
-    for message in ("needs the column _txid", "whose key is not in", "has 2", "ratchet_sink", "PASS=2 WARN=0 ERROR=4"):
+    for message in ("needs the column _txid", "whose key is not in", "reads 2", "can lag", "PASS=3 WARN=0 ERROR=4"):
         assert message in output

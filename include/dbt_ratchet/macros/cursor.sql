@@ -3,19 +3,19 @@
   Its prefix invalidates it when the model's SQL changes or its table is truncated.
 #}
 
-{% macro saved_cursor(table, sql) %}
+{% macro saved_cursor(table, version) %}
   {% set query %}
     select split_part(saved, ' ', 2) from pg_constraint, obj_description(oid, 'pg_constraint') saved
     where conrelid = {{ ratchet.literal(table) }}::regclass and conname = 'ratchet_cursor'
-      and split_part(saved, ' ', 1) = '{{ local_md5(sql) }}/' || pg_relation_filenode(conrelid)
+      and split_part(saved, ' ', 1) = '{{ version }}/' || pg_relation_filenode(conrelid)
   {% endset %}
   {% set rows = run_query(query).rows %}
   {{ return(rows[0][0] if rows else none) }}
 {% endmacro %}
 
-{% macro save_cursor(table, sql, cursor) %}
+{% macro save_cursor(table, version, cursor) %}
   {% set query %}
-    select '{{ local_md5(sql) }}/' || pg_relation_filenode(relation),
+    select '{{ version }}/' || pg_relation_filenode(relation),
       exists (select from pg_constraint where conrelid = relation and conname = 'ratchet_cursor')
     from cast({{ ratchet.literal(table) }} as regclass) relation
   {% endset %}

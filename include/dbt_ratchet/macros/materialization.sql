@@ -2,11 +2,10 @@
 {% materialization ratchet_incremental, adapter='postgres' %}
   {% set table = this.incorporate(type='table') %}
   {% set existing = load_cached_relation(this) %}
-  {% set sink = ratchet.find_sink(model) %}
   {% set query = 'select * from (\n' ~ sql ~ '\n) as model' %}
 
-  {% do adapter.commit() %}
   {{ run_hooks(pre_hooks, inside_transaction=false) }}
+  {% set sink, version = ratchet.find_sink(sql) %}
 
   {# The cursor and the rows come from one snapshot, which starts after these locks. They block no reader or load. #}
   {% call statement('snapshot') %}
@@ -20,9 +19,12 @@
   {% set columns = ratchet.column_types('pg_temp.ratchet_new_rows') %}
   {% set is_reused = existing and existing.is_table and not should_full_refresh()
       and ratchet.column_types(table).items() | list == columns.items() | list %}
-  {% set changes = ratchet.changes(sink, ratchet.saved_cursor(table, sql) if is_reused else none) %}
+  {% set changes = ratchet.changes(sink, ratchet.saved_cursor(table, version) if is_reused else none) %}
   {% do ratchet.check_columns(sink, columns, changes.key_columns) %}
-  {% if changes.rebuild and existing %}
+  {% if not ratchet.is_incremental_query(query, sink) %}
+    {% do changes.update(condition='true', key_columns=none) %}
+    {% do exceptions.warn(table ~ ' combines rows of different transactions, so every run rebuilds it.') %}
+  {% elif changes.rebuild and existing %}
     {% do log('Rebuilding ' ~ table ~ ': ' ~ changes.rebuild, info=true) %}
   {% endif %}
 
@@ -38,7 +40,7 @@
     {% do create_indexes(table) %}
   {% endif %}
   {% do ratchet.check_keys(table, sink, changes) %}
-  {% do ratchet.save_cursor(table, sql, changes.next_cursor) %}
+  {% do ratchet.save_cursor(table, version, changes.next_cursor) %}
 
   {% do apply_grants(table, config.get('grants'), should_revoke=should_revoke(existing, not is_reused)) %}
   {% do persist_docs(table, model) %}
