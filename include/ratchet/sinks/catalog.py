@@ -15,7 +15,8 @@ from ratchet.sinks.types import TXID
 TABLES = ("r", "p", "f")
 """The `relkind` values of ordinary, partitioned and foreign tables."""
 IS_SINK_KEY = (
-    "(indisprimary and indexrelid::regclass::text ~ '(_key|[$][0-9a-f]+)\"?$'"
+    "(indisprimary and (select k.relname = (t.relname || '_key')::name or k.relname ~ '[$][0-9a-f]{8}$'"
+    " from pg_class k, pg_class t where k.oid = indexrelid and t.oid = indrelid)"
     " and not exists (select from pg_attribute where attrelid = indrelid and attname = '_topic'))"
 )
 """Whether a row of pg_index is the primary key that ratchet gave a keyed sink. Only an Append has `_topic`."""

@@ -16,6 +16,7 @@ DECLARED = "declared"
 _TOPIC = "_topic"
 _VISIBILITY = "_txid", "_writer"
 """The columns that an Append's view filters on. An index-only scan needs them."""
+_MAX_COLUMNS = 32
 
 
 class _Term(NamedTuple):
@@ -37,10 +38,15 @@ def check(indexes: Iterable[str], columns: Sequence[str]) -> None:
 
 def add(table: sa.Table, indexes: Iterable[str], *, has_view: bool) -> None:
     """Add the indexes to a table's definition."""
-    for name, terms in {_name(table, terms): terms for terms in map(_stored, indexes)}.items():
+    by_name = {_name(table, terms): terms for terms in map(_stored, indexes)}
+    # Without a B-tree that starts with the txid, PostgreSQL may find a transaction by reading all of another index.
+    is_covering = has_view and any(terms[0].column == "_txid" for terms in by_name.values())
+    for name, terms in by_name.items():
         names = [term.column for term in terms]
         # Unlike INCLUDE, key columns let PostgreSQL deduplicate the entries.
-        covered = [table.c[each] for each in _VISIBILITY if has_view and each not in names]
+        covered = [table.c[each] for each in _VISIBILITY if is_covering and each not in names][
+            : _MAX_COLUMNS - len(names)
+        ]
         sa.Index(name, *(_expression(table, term, has_view) for term in terms), *covered, info={DECLARED: names})
 
 

@@ -82,6 +82,31 @@ def test_primary_key_becomes_nullable(sandbox):
 
 
 @slow
+@pytest.mark.parametrize("column", ["id", "number"])
+def test_users_primary_key_stays(sandbox, column):
+    box = sandbox(latest("id bigint"))
+    box.query(f"alter table latest add number serial, add constraint latest_primary_key primary key ({column})")
+    box.commit(records(1))
+    box.deploy(box.spec)
+    assert box.query("select contype from pg_constraint where conname = 'latest_primary_key'") == [{"contype": "p"}]
+
+
+@slow
+def test_index_with_the_most_columns(sandbox):
+    names = [f"c{number}" for number in range(32)]
+    columns = ", ".join(f"{name} int" for name in names)
+    sandbox(Append("orders", columns=columns, indexes=[", ".join(names), "_txid"]), columns=columns)
+
+
+@slow
+def test_transaction_is_not_searched_in_another_index(sandbox):
+    box = sandbox(Append("orders", columns=COLUMNS, indexes=["id"]))
+    with psycopg.connect(box.url) as conn:
+        conn.execute("set enable_seqscan = off; set enable_bitmapscan = off")
+        assert "orders_by_id" not in str(conn.execute("explain select * from orders where _txid = 1").fetchall())
+
+
+@slow
 def test_compaction_leaves_single_rows(sandbox):
     sinks = latest("id bigint"), First("firsts", key="note string"), Accumulate("sums", key="id bigint", count="n")
     box = sandbox(*sinks, columns="id bigint, note string", keep_deltas=timedelta(0))
