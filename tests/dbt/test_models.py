@@ -15,7 +15,7 @@ from tests.ledger.readers.test_backups import dump, restored
 
 from .project import CONFIG, FILES, Project
 
-pytestmark = pytest.mark.all
+pytestmark = [pytest.mark.all, pytest.mark.timeout(1200)]
 QUERIES = {f"copy_{sink}": (sink, "select * from {}") for sink in SINKS} | {
     "small": ("latest", "select id, amount * 2 as twice, _txid from {} where amount < 11 -- 100%"),
     "by_transaction": ("orders", "with o as (select * from {}) select _txid, sum(amount) from o group by 1"),
