@@ -44,9 +44,8 @@ def add(table: sa.Table, indexes: Iterable[str], *, has_view: bool) -> None:
     for name, terms in by_name.items():
         names = [term.column for term in terms]
         # Unlike INCLUDE, key columns let PostgreSQL deduplicate the entries.
-        covered = [table.c[each] for each in _VISIBILITY if is_covering and each not in names][
-            : _MAX_COLUMNS - len(names)
-        ]
+        covered = [table.c[each] for each in _VISIBILITY if is_covering and each not in names]
+        del covered[_MAX_COLUMNS - len(names) :]
         sa.Index(name, *(_expression(table, term, has_view) for term in terms), *covered, info={DECLARED: names})
 
 

@@ -38,8 +38,8 @@ PLANTS = [
     plant(
         "rows above the head are seen",
         "sinks/views.py",
-        'd._txid end <= (select txid from {heads} where pipeline = {pipeline})"',
-        'd._txid end <= (select txid + 1 from {heads} where pipeline = {pipeline})"',
+        "d._txid <= (select txid from ratchet.heads",
+        "d._txid <= (select txid + 1 from ratchet.heads",
     ),
     plant(
         "dead letters above the head are seen",

@@ -61,7 +61,10 @@ CODES = {
     "topic-id": "The topic's id matches the one in the ledger",
     "upkeep": "No lake table has failed its upkeep, accumulated small files or snapshots, or an unsafe retention",
     "user-code": "Each committer and destination class can be imported and has the right signature",
-    "views": "Each sink view that is granted to a restricted reader is a security barrier",
+    "views": (
+        "Each sink view that is granted to a restricted reader is a security barrier, and no delta table has "
+        "row-level security"
+    ),
 }
 """The condition that each code checks. Users' alerts may depend on these codes."""
 
