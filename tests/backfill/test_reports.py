@@ -221,7 +221,7 @@ def preview_on_page(baskets):
             result = shown[sink.split()[0]]
             for kind, count in zip(("added", "removed", "changed"), map(int, counts), strict=True):
                 result.rows += count
-                result.dates[day[:10], kind] += 0 if day == "All rows" else count
+                result.dates[day[:10], kind] += 0 if day == "All dates" else count
         for name, result in shown.items():
             result.totals = {tuple(key): (old, new) for *key, old, new, _ in cells(f"Totals in {name}")}
         return shown

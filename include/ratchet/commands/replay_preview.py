@@ -71,7 +71,7 @@ def compare(
 ) -> previews.Preview:
     """Reprocess the transactions on the Spark Connect server at `spark`, and show the progress."""
     with (
-        progress(f"{spec.name}: reprocessing", len(txids)) as reporter,
+        progress(f"{spec.name}: previewing", len(txids)) as reporter,
         # A DataFrame transform runs in this process, and its output must not mix with the report or its JSON.
         redirect_stdout(sys.stderr),
         previews.spark_reprocessor(spec, spark, servers(spec)) as reprocess,

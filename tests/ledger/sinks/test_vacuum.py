@@ -110,5 +110,5 @@ def _read(plan: dict) -> int:
 def test_tables_get_their_storage_parameters(ledger):
     with psycopg.connect(ledger.url) as conn:
         options = dict(conn.execute("select relname, reloptions from pg_class where relkind = 'r'").fetchall())
-    assert options["public.rows"] == [f"{name}={value}" for name, value in VACUUM.items()]
-    assert options["latest"] == ["fillfactor=50"]
+    assert options["public.rows"] == [*(f"{name}={value}" for name, value in VACUUM.items()), "vacuum_truncate=false"]
+    assert options["latest"] == ["fillfactor=50", "vacuum_truncate=false"]

@@ -65,12 +65,17 @@ def in_removed_sinks(conn: Connection, spec: Pipeline) -> Iterator[RemainingCopy
 def outside_sinks(
     conn: Connection, spec: Pipeline, line: Line, *, is_replayed: bool = False
 ) -> Iterator[RemainingCopy]:
-    """List the committers' tables, the topics, the backups and the logs."""
+    """List the committers' and readers' tables, the topics, the backups and the logs."""
     for function in _committers(conn, spec):
         removal = "Delete the rows there directly. An erasure calls no committer."
         if is_replayed and any(each.function == function for each in spec.committers):
             removal = "The replays call the committer. Delete any rows that it leaves there."
         yield RemainingCopy("database", f"the tables that {function} writes", removal)
+    yield RemainingCopy(
+        "database",
+        "dbt models, materialized views and other readers' copies",
+        "When the erasure is complete, run those that use the change cursor, and rebuild the others.",
+    )
     for topic in line.topics.names:
         removal = f"Produce a tombstone for each key. {COMPACTION_ADVICE}" if spec.source.compacted else TRUNCATE_ADVICE
         yield RemainingCopy("source", topic, removal)

@@ -11,7 +11,7 @@ function ChangedRows({ impact }: { impact: Impact }) {
     <div className="long impact">
       {changed.length > 0 && (
         <Table label="Changed rows by date" head={["Sink", `Date (${impact.timezone})`, "Added", "Removed", "Changed"]}>
-          {changed.flatMap((sink) => (sink.dates.length ? sink.dates : [{ ...sink, date: "All rows", is_outside: false }]).map((each) => (
+          {changed.flatMap((sink) => (sink.dates.length ? sink.dates : [{ ...sink, date: "All dates", is_outside: false }]).map((each) => (
             <tr key={`${sink.sink} ${each.date}`}>
               <th scope="row">{sink.sink} {sink.date_column && <small>by {sink.date_column}</small>}</th>
               <td>{each.date ?? "No date"} {each.is_outside && <Badge kind="warning">Not requested</Badge>}</td>
