@@ -77,7 +77,9 @@ def test_truncation_of_a_later_transaction(box, symptom, start, sink, is_accepte
             by_queue(box)
     assert "added also lacks transaction 3" in start(box) and box.added() == []
     gaps.accept(box._ledger, box.spec, "added", *AUDIT)
-    assert box.complete(box.runner("load_2", clear=2))[0] and box.added() == [-2]
+    assert box.complete(box.runner("load_2", clear=2))[0] and box.added() == []
+    replay.queue_each(box._ledger, box.spec, [2], *AUDIT, stale=True)
+    assert box.drain("last") == "" and box.added() == [-2]
 
 
 @pytest.mark.parametrize(("sink", "elected_at"), [(LATEST, 4), (EARLIEST, 3)], ids=["clean", "irrelevant"])

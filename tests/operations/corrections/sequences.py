@@ -80,8 +80,10 @@ def _first_code(random: Random, obstacles: bool) -> Code:
     routed, closes = random.choice([(False, False)] * 3 + [(True, False)] * 2 + [(False, True)])
     tombstones = not closes and random.random() < 0.5
     others = [ref.FIRST, ref.BY_CUSTOMER, ref.BY_DAY, ref.TOTALS, *[ref.ORDERED] * (not tombstones)]
+    # A pipeline that closes periods cannot have an Upsert.
+    keyed, others = (ref.FIRST, [ref.BY_CUSTOMER, ref.BY_DAY]) if closes else (ref.UPSERT, others)
     return Code(
-        sinks=(ref.APPEND, ref.UPSERT, *random.sample(others, random.randint(1, 2)), *[REFUNDS] * routed),
+        sinks=(ref.APPEND, keyed, *random.sample(others, random.randint(1, 2)), *[REFUNDS] * routed),
         csv=random.random() < 0.3,
         tombstones=tombstones,
         routed=routed,
@@ -150,7 +152,8 @@ def _choices(op: Operator, random: Random, obstacles: bool) -> Iterator[Choice]:
     )
     yield 0.7, "change", _each([{"column": "customer", "fields": ("customer", "client")}])
     yield 1.5 * (code.region == "string not null"), "change", _each([{"region": "string"}])
-    kinds = [ref.UPSERT, ref.UPSERT if code.tombstones else ref.ORDERED] * 2 + [ref.APPEND, ref.FIRST, ref.BY_CUSTOMER]
+    kinds = [ref.UPSERT, ref.UPSERT if code.tombstones else ref.ORDERED] * (0 if code.closes else 2)
+    kinds += [ref.APPEND, ref.FIRST, ref.BY_CUSTOMER]
     names = (f"{kind}_2" for kind in kinds)
     yield 2.5 * (len(code.sinks) < MAX_SINKS), "add_sink", _each(name for name in names if name not in code.sinks)
     yield 6, "accept_gap", _each(sink for sink, gap in op.now.gaps.items() if gap - op.now.accepted[sink])
