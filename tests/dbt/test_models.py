@@ -8,6 +8,7 @@ from collections import Counter
 import psycopg
 import pytest
 
+from tests.ledger.guides.example import blocks_of, output_of
 from tests.ledger.readers.conftest import roles as roles
 from tests.ledger.readers.conftest import shop as shop
 from tests.ledger.readers.shop import SINKS, order
@@ -68,6 +69,7 @@ def test_guide_and_changes_to_the_model(shop, project):
     project.dbt("run")
     assert "PASS freshness of shop.orders" in project.dbt("source", "freshness", "--select", "source:shop.orders")
     with shop.connect_reader() as conn:
+        assert output_of(shop.url, "table reports.paid_orders") == blocks_of("dbt.md")[-1].table()
         conn.execute("create view reports.cents as select cents from reports.paid_orders")
         conn.execute("truncate reports.paid_orders")
         project.dbt("run")

@@ -19,6 +19,8 @@ PAGES = sorted(str(path.relative_to(GUIDES)) for path in GUIDES.rglob("*.md"))
 DELIVERING = ("destinations", "direct-writes")
 """These pages show the rows in a destination, so tests/ledger/destinations/test_guides.py runs them."""
 PORT = "structured-streaming.md"
+DBT = "dbt.md"
+"""tests/dbt runs this page."""
 
 
 def marked(page):
@@ -33,7 +35,7 @@ def test_structure(page):
     assert re.findall(r"^## (.*)", (GUIDES / page).read_text(), re.MULTILINE)[-1] == "Limits"
 
 
-@pytest.mark.parametrize("page", [marked(page) for page in PAGES if not page.startswith((*DELIVERING, PORT))])
+@pytest.mark.parametrize("page", [marked(page) for page in PAGES if not page.startswith((*DELIVERING, PORT, DBT))])
 def test_opening(page, postgres):
     with opening(page, postgres.ledger_url) as box:
         assert box.verify() == []
