@@ -61,6 +61,9 @@ def test_erase_needs_a_reason_and_confirmation(ledger, log, ratchet):
         "cascaded": {},
         "topics": {},
         **{name: [] for name in ("replays", "stale", "pending", "warnings", "problems")},
+        **{name: [] for name in ("unchecked", "effects", "unreplayable")},
+        **{name: {} for name in ("remaining", "shared_keys", "reverted")},
+        "row": None,
         "dry_run": False,
     }
     assert len(appended(ledger)) == 18 and ratchet("verify", "line")[0] == 0

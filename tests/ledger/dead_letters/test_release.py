@@ -283,7 +283,8 @@ def test_release_into_changed_and_new_sinks(line):
     number = sum(1 for _, o in letters(line, 1) if o % 9)
     assert shown.pop("later") == [("x", number, 1)]
     wanted.pop("later")
-    assert shown == wanted and line.faults() == []
+    (fault,) = line.faults()
+    assert shown == wanted and fault.startswith("sink later lacks the rows of transactions 1 to 3")
 
 
 @pytest.mark.slow

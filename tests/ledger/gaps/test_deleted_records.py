@@ -127,6 +127,8 @@ def test_replay_from_before_the_sink_is_checked_when_adopted(box, state):
     assert "added also lacks transaction 1" in box.drain() and box.added() == []
     gaps.accept(box._ledger, box.spec, "added", *AUDIT)
     actions.retry(box._ledger, box.spec, 2, "me")
+    assert box.drain("retry") == "" and box.added() == []
+    replay.queue_each(box._ledger, box.spec, [2], *AUDIT, stale=True)
     assert box.drain("last") == "" and box.added() == [-2] and box.verify() == []
 
 

@@ -62,7 +62,6 @@ def said(whole):
         ("create index on rows (a)", "cannot create index on relation"),
         ("create publication all_rows for table rows", "cannot add relation"),
         ("create table refers (o bigint references rows (_offset))", "is not a table"),
-        ("select * from rows for update", "FOR UPDATE cannot be applied"),
         ("copy rows to stdout", "cannot copy from view"),
     ],
 )

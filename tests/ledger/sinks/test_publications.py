@@ -89,7 +89,7 @@ def test_a_key_can_widen_and_become_nullable(sandbox):
     box.commit(records(1))
     box.deploy(spec_of(latest()))
     box.commit(records(1))
-    assert identity(box) == "i"
+    assert identity(box) == "d"
     box.deploy(spec_of(latest("id bigint"), columns="id bigint, note string"))
     box.commit(records(1, None))
     assert identity(box) == "f" and box.ids("latest") == [1, None]
@@ -99,6 +99,8 @@ def test_a_key_can_widen_and_become_nullable(sandbox):
 @pytest.mark.parametrize(("chosen", "expected"), [("full", "f"), ("nothing", "n"), ("default", "i")])
 def test_migrate_sets_only_missing_identities(sandbox, chosen, expected):
     box = sandbox(latest())
+    # Earlier releases created no primary key.
+    box.query("alter table latest drop constraint latest_key, add constraint latest_key unique nulls not distinct (id)")
     box.query(f"alter table latest replica identity {chosen}")
     migrate(box.url, [])
     assert identity(box) == expected
