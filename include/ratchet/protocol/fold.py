@@ -23,8 +23,8 @@ from ratchet.protocol.offsets.generations import window
 from ratchet.protocol.votes import read_votes, rows_of
 from ratchet.sinks import exchanged, released, stage
 from ratchet.sinks.checksum import MODULUS
-from ratchet.sinks.dates import DateColumn, date_column
-from ratchet.sinks.lookup import sinks_of, totals_of
+from ratchet.sinks.dates import DateColumn
+from ratchet.sinks.lookup import date_column, sinks_of, totals_of
 from ratchet.sinks.measuring import Measurement
 from ratchet.sinks.port import Applied, Delta, Release, Sink, Taken, Touched
 from ratchet.sinks.row_changes import UNCHANGED, RowChanges

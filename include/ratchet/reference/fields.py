@@ -64,7 +64,7 @@ SECTIONS: Mapping[str, tuple[type[Declaration], ...]] = {
     "Committers": (Committer,),
 }
 PIPELINE_TASKS: Mapping[str, tuple[str, ...]] = {
-    "Read, transform and store": ("name", "source", "transform", "sinks", "lookups", "committers"),
+    "Read, transform and store": ("name", "source", "transform", "sinks", "lookups", "committers", "collation"),
     "Mirror a database": ("routes", "topic_pattern"),
     "Schedule runs": ("schedule", "timezone", "runs", "plan", "max_future"),
     "Backfill and close periods": ("keep_records", "event_time", "close"),

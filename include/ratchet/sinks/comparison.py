@@ -17,9 +17,9 @@ from ratchet.ledger.connection import driver_of
 from ratchet.sinks import catalog, delta
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.binary import COPY_BEGINS, COPY_ENDS
-from ratchet.sinks.dates import date_column
 from ratchet.sinks.impact import as_text
 from ratchet.sinks.keys import temporary
+from ratchet.sinks.lookup import date_column
 from ratchet.sinks.planning import Query
 from ratchet.sinks.port import Sink, Voted
 from ratchet.sinks.types import sql_column

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import date, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from zoneinfo import ZoneInfo
 
 import sqlalchemy as sa
@@ -12,11 +12,6 @@ from sqlalchemy import ColumnElement, Connection, func
 from sqlalchemy.exc import DataError
 
 from ratchet.ledger.period import Period
-from ratchet.spec.types import Date, Timestamp
-
-if TYPE_CHECKING:
-    from ratchet.sinks.port import Sink
-    from ratchet.spec.pipeline import Pipeline
 
 
 @dataclass(frozen=True)
@@ -67,18 +62,6 @@ class DateColumn:
             return False
         zone, last = ZoneInfo(self.timezone), requested.end - timedelta(microseconds=1)
         return not requested.start.astimezone(zone).date() <= day <= last.astimezone(zone).date()
-
-
-def date_column(spec: Pipeline, sink: Sink) -> DateColumn | None:
-    """Return the sink's column that is named like `event_time`, or else its only date or timestamp column."""
-    if sink.is_direct or sink.kind == "dead_letters":
-        return None
-    columns = [column for column in sink.declared if isinstance(column.type, Date | Timestamp)]
-    columns = [column for column in columns if column.name == spec.event_time] or columns
-    if len(columns) != 1:
-        return None
-    (column,) = columns
-    return DateColumn(column.name, spec.timezone, isinstance(column.type, Timestamp), column.name == spec.event_time)
 
 
 def _constant(text: str) -> ColumnElement[Any]:

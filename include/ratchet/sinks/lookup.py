@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import cast
 
+from ratchet.sinks.dates import DateColumn
 from ratchet.sinks.dead_letters import DeadLetters
 from ratchet.sinks.port import Sink
 from ratchet.sinks.totals.sink import Totals, bind
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.types import Date, Timestamp
 
 
 def sinks_of(spec: Pipeline) -> tuple[Sink, ...]:
@@ -29,3 +31,15 @@ def all_sinks_of(spec: Pipeline) -> tuple[Sink, ...]:
 def sink_of(spec: Pipeline, name: str) -> Sink:
     """The sink with this name; KeyError if there is none."""
     return {sink.name: sink for sink in all_sinks_of(spec)}[name]
+
+
+def date_column(spec: Pipeline, sink: Sink) -> DateColumn | None:
+    """Return the sink's column that is named like `event_time`, or else its only date or timestamp column."""
+    if sink.is_direct or sink.kind == "dead_letters":
+        return None
+    columns = [column for column in sink.declared if isinstance(column.type, Date | Timestamp)]
+    columns = [column for column in columns if column.name == spec.event_time] or columns
+    if len(columns) != 1:
+        return None
+    (column,) = columns
+    return DateColumn(column.name, spec.timezone, isinstance(column.type, Timestamp), column.name == spec.event_time)

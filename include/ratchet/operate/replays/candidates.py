@@ -15,10 +15,10 @@ from sqlalchemy import Connection, Table
 from ratchet.errors import SettingsError
 from ratchet.sinks import comparison
 from ratchet.sinks.comparison import SinkDifference
-from ratchet.sinks.dates import DateColumn, date_column
+from ratchet.sinks.dates import DateColumn
 from ratchet.sinks.impact import ChangedRows, SinkImpact
 from ratchet.sinks.keyed import Keyed
-from ratchet.sinks.lookup import all_sinks_of, sinks_of, totals_of
+from ratchet.sinks.lookup import all_sinks_of, date_column, sinks_of, totals_of
 from ratchet.sinks.planning import make_room
 from ratchet.sinks.port import Sink
 from ratchet.sinks.projection import Projection
