@@ -56,7 +56,7 @@ FROZEN = {
     "0024_sink_starts.py": "8e03ba6aae70d040fbf5591b755608bae56525ef13716f9fe33a4aff2d738579",
     "0025_identity.py": "222085496a2264f82da7744ce618f77769a6e10dbf6351f18a777fd44b3ba89e",
     "0026_corrections.py": "4cb85ad0097ac4c8f73b451bfe6988ae037c0132eb06b1c2db8d68c0610e9848",
-    "0027_change_cursor.py": "54a67632336e5d37c8d5536f21af0c3b74992951bdd920eb49c6bd4e830ba108",
+    "0027_change_cursor.py": "474adfa96239508a61f887fc243e06b6d6ab577c634b3cb4c24e298d5ff31182",
 }
 EXTRA_REVISION = f"""
 from alembic import op

@@ -97,6 +97,13 @@ begin
     end if;
 end $$
 """
+# If a superuser upgrades the ledger, its owner must still be able to replace the functions.
+_OWNER = """
+do $$ declare owner regrole = (select relowner from pg_class where oid = 'ratchet.pipelines'::regclass); begin
+    execute concat('alter function ratchet.changes owner to ', owner);
+    execute concat('alter function ratchet.cursor_digest owner to ', owner);
+end $$
+"""
 
 
 def upgrade() -> None:
@@ -105,3 +112,4 @@ def upgrade() -> None:
     op.execute("comment on function ratchet.changes is 'the rows of a sink to reload since a cursor'")
     # They run with the caller's privileges. Default privileges may have withheld this one.
     op.execute("grant execute on function ratchet.changes, ratchet.cursor_digest to public")
+    op.execute(_OWNER)
