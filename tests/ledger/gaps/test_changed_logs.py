@@ -79,7 +79,10 @@ def test_truncation_of_a_later_transaction(box, symptom, start, sink, is_accepte
     gaps.accept(box._ledger, box.spec, "added", *AUDIT)
     assert box.complete(box.runner("load_2", clear=2))[0] and box.added() == []
     replay.queue_each(box._ledger, box.spec, [2], *AUDIT, stale=True)
-    assert box.drain("last") == "" and box.added() == [-2]
+    assert box.drain("last") == ""
+    # After an accepted loss, the regrown log's last record is loaded as a new transaction.
+    expected = {"v": -3, "_txid": 4} if is_accepted and symptom == "elected_at" else {"v": -2, "_txid": 2}
+    assert box.query("select v, _txid from added") == [expected]
 
 
 @pytest.mark.parametrize(("sink", "elected_at"), [(LATEST, 4), (EARLIEST, 3)], ids=["clean", "irrelevant"])

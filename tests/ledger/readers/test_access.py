@@ -15,6 +15,7 @@ from ratchet.dev.stack.postgres import binary
 from ratchet.sinks import hidden
 from ratchet.testing import sandbox
 from tests.ledger.retention.sandbox import COLUMNS, records, spec_of
+from tests.oldest.postgres import as_superuser
 from tests.until import until
 
 from .shop import InDatabase
@@ -51,7 +52,7 @@ def test_logical_replication_of_an_append(scratch, monkeypatch):
         Stack(scratch / "logical", {"postgres"}, alter=alter) as stack,
         InDatabase(spec_of(Append("orders", columns=COLUMNS)), stack.ledger_url) as box,
         sandbox._database(stack.ledger_url) as url,
-        psycopg.connect(url, autocommit=True) as subscriber,
+        psycopg.connect(as_superuser(url), autocommit=True) as subscriber,
     ):
         box.commit(records(1))
         schema = subprocess.check_output([binary("pg_dump"), "--schema-only", box.url])

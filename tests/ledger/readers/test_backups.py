@@ -24,7 +24,7 @@ from .shop import order
 
 def dump(shop, folder, command=DOCUMENTED):
     folder.mkdir()
-    env = {"PATH": os.path.dirname(binary("pg_dump")), "OWNER_URL": shop.url}
+    env = {"PATH": os.path.dirname(binary("pg_dump")), "OWNER_URL": shop.roles.url(shop.roles.owner)}
     subprocess.run(["/bin/sh", "-c", command], cwd=folder, env=env, check=True)
     return folder / "ratchet.dump"
 
