@@ -92,7 +92,9 @@ class Deployment(Sandbox):
 
     def _topic(self, *_: object) -> TopicOffsets:
         offsets = super()._topic()
-        return replace(offsets, beginning={each: min(end, self.log_start) for each, end in offsets.stable.items()})
+        # The topics share one sequence of offsets, and each loses only its own records.
+        starts = {partition: offset + 1 for offset, partition in enumerate(self._partitions[: self.log_start])}
+        return replace(offsets, beginning={each: starts.get(each, 0) for each in offsets.stable})
 
     def _positions(self, ranges: Sequence[OffsetRange]) -> list[tuple[int, int]]:
         positions = ((r.partition, offset) for r in ranges for offset in range(r.from_offset, r.until_offset))
