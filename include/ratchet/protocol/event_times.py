@@ -101,6 +101,14 @@ def is_known(column: EventColumn) -> ColumnElement[bool]:
     return has_row(is_of(column), is_complete) | (is_lost(column) & has_row(_E.time_column == column.name, is_complete))
 
 
+def is_assumed(column: EventColumn) -> ColumnElement[bool]:
+    """Return whether a transaction's range is known only from another definition of the column."""
+    s, definition = slices.c, {"column": column.name, "definition": column.definition}
+    has_voted = exists().where(s.pipeline == _T.pipeline, s.txid == _T.txid, s.event_times.contains(definition))
+    is_read = has_row(is_of(column), _E.coverage == Coverage.COMPLETE)
+    return is_lost(column) & is_known(column) & ~is_read & ~has_voted.correlate(transactions)
+
+
 def replayed_by_other_column(
     conn: Connection, pipeline: str, column: EventColumn | None, period: Period, after: int
 ) -> set[int]:

@@ -30,7 +30,7 @@ class Overlap:
     pruned: bool = False
     """Whether pruned transactions may have such records."""
     warnings: tuple[str, ...] = field(default=(), compare=False)
-    """Sentences about transactions from before the period whose event times can no longer be read."""
+    """Sentences about transactions whose event times can no longer be read."""
 
     def describe_empty(self, spec: Pipeline, period: str) -> str:
         """Explain that no transaction was found."""
@@ -128,9 +128,9 @@ def _by_event_time(
     query = (
         select(t.txid, t.state, overlaps.label("overlaps"), is_old.label("is_old"))
         .where(t.pipeline == spec.name, t.revision == 0, t.txid.between(after + 1, line.head))
-        .where(overlaps | ~event_times.is_known(column))
+        .order_by(t.txid)
     )
-    rows = conn.execute(query.order_by(t.txid)).all()
+    rows = conn.execute(query.where(overlaps | ~event_times.is_known(column))).all()
     unknown = [row for row in rows if row.state == State.COMMITTED and not row.overlaps]
     unchecked = [spans(old)] if (old := [row.txid for row in unknown if row.is_old]) else []
     pruned = conn.execute(
@@ -139,16 +139,24 @@ def _by_event_time(
     if line.pruned and not pruned and not event_times.covers_pruned(conn, column, line):
         pruned = _may_be_pruned(conn, spec, line, period)
         unchecked += [] if pruned else ["pruned transactions"]
+    warnings = [
+        f"WARNING: the {spec.time_label} of {each} are unknown, because the records cannot be read. They were "
+        "loaded before this period, and any rows that were dated ahead into it remain."
+        for each in unchecked
+    ]
+    if assumed := conn.scalars(
+        query.where(t.state == State.COMMITTED, event_times.is_assumed(column), ~overlaps)
+    ).all():
+        warnings.append(
+            f"WARNING: an earlier definition of {column.name} dates {spans(assumed)}, whose records cannot be read "
+            "again. Any rows that the current one would move into this period are missing."
+        )
     return Overlap(
         tuple(row.txid for row in rows if row.state == State.COMMITTED and row.overlaps),
         tuple(row.txid for row in rows if row.state == State.VOIDED and row.overlaps),
         tuple(row.txid for row in unknown if not row.is_old),
         pruned,
-        tuple(
-            f"WARNING: the {spec.time_label} of {each} are unknown, because the records cannot be read. They were "
-            "loaded before this period, and any rows that were dated ahead into it remain."
-            for each in unchecked
-        ),
+        tuple(warnings),
     )
 
 

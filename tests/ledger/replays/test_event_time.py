@@ -226,7 +226,7 @@ def test_a_dead_letter_is_dated_after_its_transactions_records_are_gone(load, mo
     for _ in "dead letter", "released":
         time_scan.scan(box._ledger, box.spec, {}, None, lambda _: None)
         days = [overlap(box, f"2025-03-{number:02}") for number in (1, 5, 10)]
-        assert days == [Overlap((1,)), Overlap(), Overlap((1,))]
+        assert days == [Overlap((1,)), Overlap(), Overlap((1,))] and not days[1].warnings
         if box.values() == [-1]:
             box.release(1)
 

@@ -71,6 +71,11 @@ SEQUENCES = {
         [("load", ANN._replace(shipped=2)), ("change", {"reads_shipped": False}), ("backfill", 0)],
         COMPLETE,
     ),
+    "expired records of another time field": (
+        PLAIN,
+        [("load", ANN._replace(shipped=2)), BOTH, ("expire",), ("change", {"reads_shipped": True}), ("backfill", 2)],
+        INCOMPLETE,
+    ),
     "removed route": (ROUTED, [("load", ANN, REFUND), ("remove_route",), ERASE], COMPLETE),
     "postponed reload": (
         ROUTED,
