@@ -73,7 +73,7 @@ def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> It
         committed = voted_of(conn, spec.name, sink, row.txid) if is_compared and not release else None
         measurement = None
         if is_compared and sink.tables:
-            old_rows, old_columns = (committed.rows, committed.columns or ()) if committed else (0, ())
+            old_rows, old_columns = (committed.rows, committed.all_columns) if committed else (0, ())
             column = _recorded_dates(conn, spec, row, sink)
             measurement = Measurement.start(conn, sink, column, max(rows.count, old_rows), old_columns)
         options = private, renamed, release, awaited_as, has_totals, committed, row.records, measurement

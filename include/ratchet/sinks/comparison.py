@@ -191,7 +191,7 @@ def cleared_values(conn: Connection, pipeline: str, sink: Sink, committed: Voted
     if committed is None or not isinstance(sink, Kept):
         return {}
     relation = catalog.relation_of(sink.rows_table)
-    removed = {c.name for c in committed.columns or ()} - {c.name for c in sink.declared}
+    removed = {c.name for c in committed.all_columns} - {c.name for c in sink.declared}
     if not (names := sorted(removed & catalog.columns_of(conn, [relation])[relation].keys())):
         return {}
     query = sink.rows_of(pipeline, committed.txid).with_only_columns(*(func.count(sa.column(name)) for name in names))

@@ -64,6 +64,11 @@ class Voted:
         return tuple(replace(c, name=self.names(c.name)) for c in parse_columns(", ".join(map(str, said))))
 
     @property
+    def all_columns(self) -> tuple[Column, ...]:
+        """The columns that any of its rows were written with. After a release, `columns` has only the release's."""
+        return tuple({c.name: c for part in (*self.parts, self) for c in part.columns or ()}.values())
+
+    @property
     def base_columns(self) -> tuple[Column, ...] | None:
         """The columns of all rows of an append-only sink but those of `releases`."""
         return (self.parts[0] if self.parts else self).columns

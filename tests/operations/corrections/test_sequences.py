@@ -59,6 +59,11 @@ SEQUENCES = {
     "release into a new sink": (PLAIN, [OVERFLOWING, DELETE, WIDEN, ADD, ("release_letters", 1)], COMPLETE),
     "voided load into a new sink": (PLAIN, [("void", ANN), DELETE, ADD, ("replay_one", 1)], COMPLETE),
     "removed column": (PLAIN, [BOTH, ("change", {"has_coupon": False}), ERASE], REFUSED),
+    "removed column and a release": (
+        PLAIN,
+        [OVERFLOWING, WIDEN, ("change", {"has_coupon": False}), ("release_letters", 1), ERASE],
+        REFUSED,
+    ),
     "release after a rename": (PLAIN, [OVERFLOWING, WIDEN, RENAME, ("release_letters", 1)], INCOMPLETE),
     "cancellation of another's order": (
         PLAIN,
