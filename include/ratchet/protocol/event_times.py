@@ -116,13 +116,13 @@ def replayed_by_other_column(
 
     That includes the Kafka timestamp, if `event_time` was removed in between.
     """
-    is_replaced = exists().where(*_results(pipeline), _T.txid == _E.txid, _T.revision > _E.revision)
+    is_replaced = exists().where(*are_results(pipeline), _T.txid == _E.txid, _T.revision > _E.revision)
     query = select(_E.txid).where(_E.pipeline == pipeline, _E.txid > after, _E.revision > 0, overlaps_period(period))
     txids = set(conn.scalars(query.where(_E.time_column != (column.name if column else ""), ~is_replaced)))
     if column:
         r = time_ranges.c
         query = select(_T.txid).join(time_ranges, (r.pipeline == _T.pipeline) & (r.txid == _T.txid))
-        query = query.where(*_results(pipeline), _T.txid > after, r.earliest < period.end, r.latest >= period.start)
+        query = query.where(*are_results(pipeline), _T.txid > after, r.earliest < period.end, r.latest >= period.start)
         was_removed = has_row(_E.revision < _T.revision) & ~has_row(_E.revision >= _T.revision)
         txids.update(conn.scalars(query.where(_T.revision > 0, was_removed)))
     return txids
@@ -150,10 +150,10 @@ def prune(conn: Connection, pipeline: str, until: int) -> None:
 def covers_pruned(conn: Connection, column: EventColumn, line: Line) -> bool:
     """Return whether the event times of all pruned transactions are known. A prune may not have finished."""
     anchor = exists().where(_E.pipeline == line.pipeline, _E.txid == 0, _E.time_column == column.name)
-    unknown = exists().where(*_results(line.pipeline), _T.txid <= line.pruned, ~is_known(column))
+    unknown = exists().where(*are_results(line.pipeline), _T.txid <= line.pruned, ~is_known(column))
     return conn.execute(select(anchor.where(_E.coverage == Coverage.COMPLETE) & ~unknown)).scalar_one()
 
 
-def _results(pipeline: str) -> list[ColumnElement[bool]]:
+def are_results(pipeline: str) -> list[ColumnElement[bool]]:
     """Select the committed loads and replays."""
     return [_T.pipeline == pipeline, _T.state == State.COMMITTED, _T.releases.is_(None), ~is_repair_row()]

@@ -10,10 +10,11 @@ from sqlalchemy.dialects.postgresql import insert
 from ratchet.ledger.event_ranges import overlaps_period
 from ratchet.ledger.period import Period
 from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Line, Prune, Transaction
 from ratchet.ledger.schema import event_ranges, prunes, slices, time_ranges, transactions
 from ratchet.ledger.states import State
-from ratchet.protocol import event_times
+from ratchet.protocol import event_times, time_fields
 from ratchet.spec.event_time import EventColumn
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
@@ -130,7 +131,9 @@ def _by_event_time(
         .where(t.pipeline == spec.name, t.revision == 0, t.txid.between(after + 1, line.head))
         .order_by(t.txid)
     )
-    rows = conn.execute(query.where(overlaps | ~event_times.is_known(column))).all()
+    assumed = conn.scalars(query.where(t.state == State.COMMITTED, event_times.is_assumed(column), ~overlaps)).all()
+    moved = time_fields.with_other_field(conn, spec, column.name, assumed)
+    rows = conn.execute(query.where(overlaps | ~event_times.is_known(column) | among(t.txid, sorted(moved)))).all()
     unknown = [row for row in rows if row.state == State.COMMITTED and not row.overlaps]
     unchecked = [spans(old)] if (old := [row.txid for row in unknown if row.is_old]) else []
     pruned = conn.execute(
@@ -144,11 +147,14 @@ def _by_event_time(
         "loaded before this period, and any rows that were dated ahead into it remain."
         for each in unchecked
     ]
-    if assumed := conn.scalars(
-        query.where(t.state == State.COMMITTED, event_times.is_assumed(column), ~overlaps)
-    ).all():
+    if moved:
         warnings.append(
-            f"WARNING: an earlier definition of {column.name} dates {spans(assumed)}, whose records cannot be read "
+            f"WARNING: {column.name} had another source field or type in {spans(moved)}. If the field was only "
+            "renamed, list both names in the format, as in `from new_name or old_name`."
+        )
+    if unmoved := set(assumed) - moved:
+        warnings.append(
+            f"WARNING: an earlier definition of {column.name} dates {spans(unmoved)}, whose records cannot be read "
             "again. Any rows that the current one would move into this period are missing."
         )
     return Overlap(

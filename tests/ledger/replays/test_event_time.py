@@ -239,3 +239,28 @@ def test_reordered_csv_timestamps_are_scanned_again(load):
     box.deploy(with_format(Csv("v int, at timestamp, shipped timestamp"), sinks=sinks))
     scan(box)
     assert box.complete(box.backfill(10))[0] and box.query("select at from sales") == [{"at": day(10)}]
+
+
+@slow
+@pytest.mark.parametrize(
+    ("declarations", "is_known"),
+    [
+        (["at timestamp from shipped"], False),
+        (["at timestamp(millis)"], False),
+        (["at timestamp from sold or at"], True),
+        (["at timestamp from sold or at", "at timestamp from sold"], True),
+        (["at timestamp from sold"], False),
+        (["at timestamp from sold", "at timestamp from sold or at"], True),
+    ],
+    ids=["other field", "other type", "renamed", "old name dropped later", "old name missing", "old name added"],
+)
+def test_backfill_fails_if_expired_records_need_new_dates(load, monkeypatch, declarations, is_known):
+    monkeypatch.setattr(time_scan, "Kafka", lambda _: nullcontext(Mock(ids=lambda _: {})))
+    box = load(declare(keep_records=None), [sale(2)])
+    for at in declarations:
+        box.deploy(declare(at=at))
+        box.commit([sale(20, sold=day(20))])
+    time_scan.scan(box._ledger, box.spec, {}, None, lambda _: None)
+    succeeded, note = box.complete(box.backfill(5))
+    assert succeeded == is_known
+    assert ("values of transaction 1 are unknown" in note) == ("list both names" in note) == (not is_known)

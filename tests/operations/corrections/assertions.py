@@ -91,23 +91,15 @@ def _cleared(old: Row, new: Row) -> set[str]:
 # Backfills
 
 
-def check_backfilled(history: History, code: Code, day: int, now: Snapshot, undated: Collection[int]) -> None:
+def check_backfilled(history: History, code: Code, day: int, now: Snapshot) -> None:
     """Assert that a day's rows equal those of a fresh load with the deployed code."""
     fresh = {offset: code for offset in history.processed if code.day_of(history.orders[offset]) == day}
-    fresh = {offset: code for offset in fresh if history.txids[offset] not in undated}
     shown = {row.offset: code for row in now.rows[APPEND] if row.day == midnight(day).date()}
     txids = {history.txids[offset] for offset in fresh.keys() - history.erased if history.is_loaded(offset)}
     gaps = {sink: gap - txids | now.accepted[sink] for sink, gap in now.gaps.items()}
     codes = history.processed | fresh | shown
     codes = {offset: each for offset, each in codes.items() if offset not in history.erased or offset not in fresh}
     _compare(history, codes, replace(now, gaps=gaps), f"a fresh load of day {day} after a green Backfill")
-
-
-def undated_txids(note: Sequence[str]) -> set[int]:
-    """Return the transactions whose dates a note says that it could not check."""
-    listed = " ".join(re.findall(r"dates (transaction.*?), whose records cannot be read", " ".join(note)))
-    bounds = re.findall(r"(\d+)(?: to (\d+))?", listed)
-    return {txid for first, last in bounds for txid in range(int(first), int(last or first) + 1)}
 
 
 def check_dates(note: Sequence[str], snapshots: Sequence[Snapshot]) -> int:

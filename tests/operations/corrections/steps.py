@@ -156,11 +156,10 @@ class Operator(Deployment):
         outcome = self.run_backfill(day)
         self.trace.append(f"#   {' '.join(outcome.lines)}")
         self.observe()
-        undated = assertions.undated_txids(outcome.lines)
         if outcome.succeeded:
-            assertions.check_backfilled(self.history, self.code, day, self.now, undated)
+            assertions.check_backfilled(self.history, self.code, day, self.now)
             self.compared["changed dates"] += assertions.check_dates(outcome.lines, self.snapshots[first:])
-        return not self.run_all() and outcome.succeeded and not undated
+        return not self.run_all() and outcome.succeeded
 
     # Erasures
 
