@@ -258,7 +258,7 @@ time.sleep(60)
 """
     killed = subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True)
     assert killed.stdout and killed.stdout.readline() == "started\n"
-    [[_, leader, _]] = json.loads((tmp_path / "processes.json").read_text())
+    [[_, leader, *_]] = json.loads((tmp_path / "processes.json").read_text())
     root, child = psutil.Process(leader), psutil.Process(int((tmp_path / "child").read_text()))
     killed.kill()
     killed.wait()

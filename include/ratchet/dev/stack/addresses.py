@@ -11,6 +11,7 @@ from pathlib import Path
 import psutil
 
 from ratchet.dev.stack.checkout import CHECKOUT
+from ratchet.dev.stack.start_time import StartTime
 
 DEMO = CHECKOUT / ".state" / "demo"
 """The state of the stack that `make demo` and `ratchet stack up` start."""
@@ -68,11 +69,16 @@ def published(home: Path) -> Addresses | None:
 def running(home: Path) -> psutil.Process | None:
     """Return the supervisor of `home` if it is alive. The start time is compared because process ids are reused."""
     try:
-        pid, started = json.loads((Path(home) / "supervisor.pid").read_text())
+        pid, *started = json.loads((Path(home) / "supervisor.pid").read_text())
         process = psutil.Process(pid)
-        return process if abs(process.create_time() - started) < 1 else None
-    except (OSError, ValueError, psutil.NoSuchProcess):
+        return process if StartTime.parse(started).matches(pid) or _has_lock_open(process, Path(home)) else None
+    except (OSError, ValueError, psutil.Error):
         return None
+
+
+def _has_lock_open(process: psutil.Process, home: Path) -> bool:
+    """Recognize an earlier release's supervisor, whose recorded start time is wrong once the clock has been set."""
+    return str((home / "lock").resolve()) in (file.path for file in process.open_files())
 
 
 def _file(home: Path) -> Path:

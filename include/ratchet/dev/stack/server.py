@@ -6,11 +6,14 @@ import ctypes
 import os
 import signal
 import subprocess
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import psutil
+
+from ratchet.dev.stack.start_time import StartTime
 
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -40,8 +43,9 @@ class Server:
     seconds_to_stop: float = 5
     """How long it may take to end by itself; a task that is cut off is finished by the next run."""
     process: subprocess.Popen | None = None
-    started: float = 0.0
-    """When the process was started, in seconds since 1970."""
+    started: StartTime | None = None
+    launched_at: float = 0.0
+    """The value of `time.monotonic` when the process was started."""
 
     def start(self) -> None:
         """Start the process, in a session of its own, its output appended to the log.
@@ -60,10 +64,7 @@ class Server:
                 start_new_session=True,
                 preexec_fn=die_with_parent,
             )
-        try:
-            self.started = psutil.Process(self.process.pid).create_time()
-        except psutil.NoSuchProcess:
-            self.started = 0.0
+        self.started, self.launched_at = StartTime.of(self.process.pid), time.monotonic()
 
     @property
     def ended(self) -> bool:
@@ -72,7 +73,7 @@ class Server:
 
     def family(self) -> list[psutil.Process]:
         """The server's process and all that came from it, also after it has ended itself."""
-        return [] if self.process is None else family(self.process.pid, self.started)
+        return family(self.process.pid, self.started) if self.process and self.started else []
 
     def last_lines(self, count: int = 15) -> str:
         """The end of the log, for an error message."""
@@ -82,16 +83,17 @@ class Server:
         return "\n".join(f"  {line}" for line in lines[-count:]) or "  (the log is empty)"
 
 
-def family(leader: int, started: float) -> list[psutil.Process]:
+def family(leader: int, started: StartTime) -> list[psutil.Process]:
     """The processes of the session that `leader`, started at `started`, leads or has led, and their children.
 
     The leader comes first. An orphan stays in the session when its parent ends, and while one is in it the kernel
     gives its number to nobody else; a leader with another start time is a stranger, and so is all of its session.
     """
     members = [process for process in map(_of_session(leader), psutil.pids()) if process is not None]
-    if any(p.pid == leader and abs(p.create_time() - started) > 1 for p in members):
+    # A leader that has just ended is no stranger.
+    if not started.matches(leader) and psutil.pid_exists(leader):
         return []
-    found = {p.pid: p for p in members if p.create_time() > started - 1}
+    found = {p.pid: p for p in members if started.precedes(p.pid)}
     for member in list(found.values()):
         try:
             # PostgreSQL gives each of its children a session of its own.

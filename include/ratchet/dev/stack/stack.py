@@ -27,6 +27,7 @@ from ratchet.dev.stack.ports import HOST, Ports
 from ratchet.dev.stack.postgres import Postgres
 from ratchet.dev.stack.server import Server, end
 from ratchet.dev.stack.standalone import SparkStandalone
+from ratchet.dev.stack.start_time import StartTime
 from ratchet.dev.stack.supervisor import Supervisor
 from ratchet.errors import StackError
 
@@ -248,7 +249,7 @@ class Stack:
         self._lock = lock
         # Those of a stack that was killed; its ports may be others' by now.
         withdraw(self.home)
-        self._pid_file.write_text(json.dumps([os.getpid(), psutil.Process().create_time()]))
+        self._pid_file.write_text(json.dumps([os.getpid(), *(StartTime.of(os.getpid()) or ())]))
 
     def _addresses(self) -> Addresses:
         return Addresses(

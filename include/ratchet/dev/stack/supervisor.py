@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 
 from ratchet.dev.stack.server import Server, end, family
+from ratchet.dev.stack.start_time import StartTime
 from ratchet.dev.stack.watchdog import Watchdog
 from ratchet.errors import StackError
 
@@ -50,8 +51,8 @@ class Supervisor:
         """End what an earlier supervisor of this stack left behind when it was killed."""
         if not self._record.exists():
             return
-        for name, pid, started in json.loads(self._record.read_text()):
-            left = family(pid, started)
+        for name, pid, *started in json.loads(self._record.read_text()):
+            left = family(pid, StartTime.parse(started))
             if left:
                 self._say(f"stopping {name} left over from an earlier run (process {left[0].pid})")
                 end(left, signal.SIGINT if name == "postgres" else signal.SIGTERM, patience=10)
@@ -114,7 +115,7 @@ class Supervisor:
                     said = f"{server.name} exited during startup (exit status {server.process.returncode})"
                     raise StackError(f"{said}; its log {server.log} ends with:\n{server.last_lines()}")
                 if time.monotonic() > reported + REPORT_EVERY:
-                    reported, elapsed = time.monotonic(), time.time() - server.started
+                    reported, elapsed = time.monotonic(), time.monotonic() - server.launched_at
                     self._progress(f"{server.name} is still starting after {elapsed:.0f} s; its log is {server.log}")
             if symptom:
                 said = f"{server.name} is not ready after {symptom} and appears to be hung"
@@ -157,7 +158,7 @@ class Supervisor:
         return True
 
     def _write_record(self) -> None:
-        known = [[s.name, s.process.pid, s.started] for s in self._launched if s.process]
+        known = [[s.name, s.process.pid, *s.started] for s in self._launched if s.process and s.started]
         # Replaced as a whole: half a record would hide a server from the next start.
         fresh = self._record.with_suffix(".new")
         fresh.write_text(json.dumps(known))
