@@ -1,21 +1,52 @@
-"""Encodes Arrow batches for PostgreSQL's binary COPY with pgpq."""
+"""Encodes Arrow batches for PostgreSQL's binary COPY, with pgpq where it is installed."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
 from datetime import time
+from typing import Protocol
 from uuid import UUID
 
 import pyarrow as pa
-from pgpq import ArrowToPostgresBinaryEncoder
-from pgpq.encoders import StringEncoderBuilder
-from pgpq.schema import Jsonb
 
+from ratchet.sinks.copy_rows import encode_rows
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Array, Time, Type, Uuid, is_document
 
+try:
+    import pgpq.encoders
+    import pgpq.schema
+except ModuleNotFoundError:
+    # It has no wheel for ARM Linux.
+    pgpq = None
+
 COPY_BEGINS, COPY_ENDS = b"PGCOPY\n\xff\r\n\x00" + bytes(8), b"\xff\xff"
 """The header and trailer of a binary COPY."""
+
+
+class Encoder(Protocol):
+    """Returns the bytes of one COPY. It may hold back rows until `finish`."""
+
+    def write_header(self) -> bytes: ...
+    def write_batch(self, batch: pa.RecordBatch, /) -> bytes: ...
+    def finish(self) -> bytes: ...
+
+
+@dataclass(frozen=True)
+class PortableEncoder:
+    """Stores the same values as pgpq, more slowly."""
+
+    documents: Collection[str]
+
+    def write_header(self) -> bytes:
+        return COPY_BEGINS
+
+    def write_batch(self, batch: pa.RecordBatch, /) -> bytes:
+        return encode_rows(batch, self.documents)
+
+    def finish(self) -> bytes:
+        return COPY_ENDS
 
 
 def wire_batch(batch: pa.RecordBatch, columns: Sequence[Column]) -> pa.RecordBatch:
@@ -28,16 +59,18 @@ def wire_batch(batch: pa.RecordBatch, columns: Sequence[Column]) -> pa.RecordBat
     return batch
 
 
-def encoder_of(schema: pa.Schema, columns: Sequence[Column]) -> ArrowToPostgresBinaryEncoder:
+def encoder_of(schema: pa.Schema, columns: Sequence[Column]) -> Encoder:
     """Return an encoder for this schema that writes documents, which are text in Arrow, as jsonb."""
     documents = {c.name for c in columns if is_document(c.type)}
+    if pgpq is None:
+        return PortableEncoder(documents)
     builders = {
-        field.name: StringEncoderBuilder.new_with_output(field, Jsonb())
+        field.name: pgpq.encoders.StringEncoderBuilder.new_with_output(field, pgpq.schema.Jsonb())
         if field.name in documents
-        else ArrowToPostgresBinaryEncoder.infer_encoder(field)
+        else pgpq.ArrowToPostgresBinaryEncoder.infer_encoder(field)
         for field in schema
     }
-    return ArrowToPostgresBinaryEncoder.new_with_encoders(schema, builders)
+    return pgpq.ArrowToPostgresBinaryEncoder.new_with_encoders(schema, builders)
 
 
 def _wire(kind: Type, array: pa.Array) -> pa.Array:
