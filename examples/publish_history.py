@@ -12,23 +12,30 @@ from __future__ import annotations
 
 import argparse
 import hashlib
+import heapq
 import json
 import math
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
 from itertools import islice
-from pathlib import Path
+from operator import itemgetter
+from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
+from urllib.parse import unquote
 
 import msgspec
 import psycopg
+import pyarrow as pa
+import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.errors import KafkaError, TopicAlreadyExistsError
 from psycopg import sql
 from psycopg.rows import dict_row
+from pyarrow import fs
 
 BATCH_ROWS = 5_000
 DIGEST = "history-digest"
@@ -41,7 +48,19 @@ TOPIC_CONFIG = {
     "message.timestamp.type": "CreateTime",
 }
 
+NANOSECONDS = {"seconds": 10**9, "millis": 10**6, "micros": 10**3, "nanos": 1}
+YEAR_10000 = 253_402_300_800 * 10**9
+TABLE_FORMATS = {
+    "/_delta_log": "a Delta Lake table",
+    ".metadata.json": "an Iceberg table",
+    "/.hoodie": "a Hudi table",
+    "/_spark_metadata": "the output of a Spark stream",
+}
+"""The endings of paths that reveal a folder in which only some files are current."""
+
 Row = dict[str, Any]
+Units = Mapping[str, str]
+"""The columns that the live topic has as numbers since 1970, with their units."""
 
 
 class Record(NamedTuple):
@@ -50,36 +69,146 @@ class Record(NamedTuple):
     digest: bytes
 
 
-def parquet_rows(path: str, time_column: str) -> Iterator[Row]:
-    """Read a file or a folder, which is sorted in memory."""
-    table = pq.read_table(path).sort_by(time_column)
-    if table[time_column].null_count:
-        raise ValueError(f"{time_column} has null values, but every row needs a time.")
-    for batch in table.to_batches(BATCH_ROWS):
-        yield from batch.to_pylist()
+def parquet_rows(path: str, time_column: str, units: Units | None = None) -> Iterator[Row]:
+    """Read a file or a folder, which is sorted in memory. Each file keeps its own types, so no value is converted."""
+    filesystem, root = fs.FileSystem.from_uri(path) if "://" in path else (fs.LocalFileSystem(), Path(path).resolve())
+    root = PurePosixPath(root)
+    if filesystem.get_file_info(str(root)).type == fs.FileType.Directory:
+        _refuse_table_formats(filesystem, root)
+    files = ds.dataset(str(root), pa.schema([]), "parquet", filesystem).files
+    tables: list[pa.Table] = []
+    for file, folders in zip(files, _folder_columns(root, files), strict=True):
+        with pq.ParquetFile(file, filesystem=filesystem) as source:
+            table = source.read()
+        for name, value in folders.items():
+            if name not in table.column_names:
+                table = table.append_column(name, pa.repeat(value, len(table)))
+        if time_column not in table.column_names:
+            raise ValueError(f"{file} has no column {time_column}. Name a column of every file in --time.")
+        tables.append(table)
+    if not tables:
+        raise ValueError(f"{path} has no Parquet files.")
+    nulls = dict.fromkeys(name for table in tables for name in table.column_names)
+    unit, batch_rows = (units or {}).get(time_column), max(10, BATCH_ROWS // len(tables))
+    ordered = [_sorted_rows(table, time_column, unit, batch_rows) for table in tables]
+    for _, row in heapq.merge(*ordered, key=itemgetter(0)):
+        yield nulls | row
+
+
+def _refuse_table_formats(filesystem: fs.FileSystem, folder: PurePosixPath) -> None:
+    paths = [each.path for each in filesystem.get_file_info(fs.FileSelector(str(folder), recursive=True))]
+    # The folder may be one partition of a table, or Iceberg's data folder.
+    parent = folder
+    while "=" in parent.name or parent.name == "data":
+        parent = parent.parent
+        for info in filesystem.get_file_info([str(parent), str(parent / "metadata")]):
+            if info.type == fs.FileType.Directory:
+                paths += [each.path for each in filesystem.get_file_info(fs.FileSelector(info.path))]
+    for ending, kind in TABLE_FORMATS.items():
+        if any(each.endswith(ending) for each in paths):
+            raise ValueError(
+                f"{folder} holds files of {kind}, which can include deleted or uncommitted rows. "
+                "Export the current rows to plain Parquet, and publish that."
+            )
+
+
+def _folder_columns(root: PurePosixPath, files: list[str]) -> list[Row]:
+    """Return each file's values from folders such as `shop=007`. A column is numeric only if that is lossless."""
+    rows: list[Row] = []
+    for file in files:
+        pairs = [part.split("=", 1) for part in PurePosixPath(file).relative_to(root).parts[:-1] if "=" in part]
+        rows.append({unquote(k): None if v == "__HIVE_DEFAULT_PARTITION__" else unquote(v) for k, v in pairs})
+    texts = {name for row in rows for name, v in row.items() if v is not None and not _is_int32(v)}
+    return [{name: v if v is None or name in texts else int(v) for name, v in row.items()} for row in rows]
+
+
+def _is_int32(text: str) -> bool:
+    return text.removeprefix("-").isdecimal() and str(int(text)) == text and abs(int(text)) < 2**31
+
+
+def _sorted_rows(table: pa.Table, time_column: str, unit: str | None, batch_rows: int) -> Iterator[tuple[int, Row]]:
+    times = [_kafka_time(time_column, value, unit) for value in table[time_column].to_pylist()]
+    order = sorted(range(len(times)), key=times.__getitem__)
+    for start in range(0, len(order), batch_rows):
+        indexes = order[start : start + batch_rows]
+        try:
+            rows = table.take(indexes).to_pylist(maps_as_pydicts="strict")
+        except KeyError as error:
+            raise ValueError(f"A map has a key twice, which JSON cannot represent: {error}") from None
+        yield from zip(map(times.__getitem__, indexes), rows, strict=True)
 
 
 def table_rows(url: str, table: str, time_column: str) -> Iterator[Row]:
     """Read a table or a view. Rows with equal times are ordered by their contents, so the order is repeatable."""
     query = sql.SQL('select * from {} _row order by {} nulls first, _row::text collate "C"')
+    relation, time = sql.Identifier(*table.split(".")), sql.Identifier(time_column)
     with psycopg.connect(url) as conn, conn.cursor("history", row_factory=dict_row) as cursor:
         conn.execute("set local time zone 'UTC'")
+        first = conn.execute(sql.SQL("select {0} from {1} where {0} is not null limit 1").format(time, relation))
+        # Texts with different zones do not sort by time.
+        is_text = any(isinstance(value, str) for (value,) in first)
         cursor.itersize = BATCH_ROWS
-        yield from cursor.execute(query.format(sql.Identifier(*table.split(".")), sql.Identifier(time_column)))
+        yield from cursor.execute(query.format(relation, time + sql.SQL("::timestamptz") if is_text else time))
 
 
-def encode(rows: Iterable[Row], time_column: str) -> Iterator[Record]:
+def encode(rows: Iterable[Row], time_column: str, units: Units | None = None) -> Iterator[Record]:
     """Encode rows in the format of the live topic. A time without a zone is UTC."""
     encoder, digest = msgspec.json.Encoder(decimal_format="number", enc_hook=_as_text), hashlib.sha256()
+    units = units or {}
     for row in rows:
-        time = row[time_column]
-        if not isinstance(time, datetime) or (time := time if time.tzinfo else time.replace(tzinfo=UTC)) < EPOCH:
-            raise ValueError(f"{time_column} is {time!r}, but must be a timestamp from 1970 on.")
-        if any(isinstance(each, float) and not math.isfinite(each) for each in row.values()):
-            raise ValueError(f"The row at {time} has NaN or an infinity, which JSON cannot represent.")
-        value = encoder.encode(row)
+        time = _kafka_time(time_column, row[time_column], units.get(time_column))
+        if not _is_finite(row):
+            raise ValueError(f"The row at {row[time_column]} has NaN or an infinity, which JSON cannot represent.")
+        if unknown := units.keys() - row.keys():
+            raise ValueError(f"--unit names {min(unknown)}, but the columns are {', '.join(row)}.")
+        value = encoder.encode(row | {name: _in_unit(name, row[name], unit) for name, unit in units.items()})
         digest.update(value)
-        yield Record(value, (time - EPOCH) // timedelta(milliseconds=1), digest.digest()[:16])
+        yield Record(value, time // NANOSECONDS["millis"], digest.digest()[:16])
+
+
+def _kafka_time(column: str, value: object, unit: str | None) -> int:
+    if value is None:
+        raise ValueError(f"{column} has null values, but every row needs a time.")
+    time = _nanoseconds(column, value, unit)
+    if not 0 <= time < YEAR_10000:
+        raise ValueError(f"{column} is {value!r}, but must be a time from 1970 on, and before the year 10000.")
+    return time
+
+
+def _nanoseconds(column: str, value: object, unit: str | None) -> int:
+    """Return the time since 1970 of a timestamp, a date, an ISO 8601 text or a number of units."""
+    if _is_number(value) and _is_finite(value):
+        if unit is None:
+            raise ValueError(f"{column} is the number {value}. Name its unit, as in --unit {column}=millis.")
+        return int(Decimal(str(value)) * NANOSECONDS[unit])
+    time = value
+    if isinstance(value, str) and not value.isdigit():
+        with suppress(ValueError):
+            time = datetime.fromisoformat(value)
+    if not isinstance(time, date):
+        raise ValueError(f"{column} is {value!r}, but must be a timestamp, a date, an ISO 8601 text or a number.")
+    if not isinstance(time, datetime):
+        time = datetime(time.year, time.month, time.day, tzinfo=UTC)
+    micros = ((time if time.tzinfo else time.replace(tzinfo=UTC)) - EPOCH) // timedelta(microseconds=1)
+    return micros * 1000 + getattr(time, "nanosecond", 0)
+
+
+def _in_unit(column: str, value: object, unit: str) -> object:
+    """Convert a time to a number of units, with a fraction if it is more precise than the unit."""
+    if value is None or _is_number(value):
+        return value
+    time = _nanoseconds(column, value, unit)
+    return Decimal(time) / NANOSECONDS[unit] if time % NANOSECONDS[unit] else time // NANOSECONDS[unit]
+
+
+def _is_number(value: object) -> bool:
+    return isinstance(value, int | float | Decimal) and not isinstance(value, bool)
+
+
+def _is_finite(value: object) -> bool:
+    if isinstance(value, dict | list | tuple):
+        return all(map(_is_finite, value.values() if isinstance(value, dict) else value))
+    return not isinstance(value, float | Decimal) or math.isfinite(value)
 
 
 def _as_text(value: object) -> str:
@@ -129,6 +258,13 @@ def publish(settings: dict[str, Any], topic: str, records: Iterator[Record]) -> 
     return before, end
 
 
+def _unit(text: str) -> tuple[str, str]:
+    column, _, unit = text.rpartition("=")
+    if not column or unit not in NANOSECONDS:
+        raise argparse.ArgumentTypeError(f"use COLUMN=UNIT, with one of the units {', '.join(NANOSECONDS)}")
+    return column, unit
+
+
 def main(arguments: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("topic")
@@ -137,15 +273,27 @@ def main(arguments: list[str] | None = None) -> None:
     source.add_argument("--table", help="a PostgreSQL table or view")
     parser.add_argument("--database", help="the URL of the table's database")
     parser.add_argument("--time", required=True, help="the column that becomes the Kafka timestamp")
+    parser.add_argument(
+        "--unit",
+        type=_unit,
+        action="append",
+        default=[],
+        metavar="COLUMN=UNIT",
+        help="a column whose times are numbers in the live topic, as in paid_at=millis; repeat it for each",
+    )
     parser.add_argument("--kafka", required=True, help="the bootstrap servers")
     parser.add_argument("--config", type=Path, help="a JSON file with kafka-python's security settings")
     args = parser.parse_args(arguments)
     if args.table and not args.database:
         parser.error("--table needs --database")
-    rows = table_rows(args.database, args.table, args.time) if args.table else parquet_rows(args.parquet, args.time)
+    units = dict(args.unit)
+    if args.table:
+        rows = table_rows(args.database, args.table, args.time)
+    else:
+        rows = parquet_rows(args.parquet, args.time, units)
     try:
         settings = {"bootstrap_servers": args.kafka, **(json.loads(args.config.read_text()) if args.config else {})}
-        before, end = publish(settings, args.topic, encode(rows, args.time))
+        before, end = publish(settings, args.topic, encode(rows, args.time, units))
     except (ValueError, OSError, KafkaError, psycopg.Error) as error:
         sys.exit(f"{type(error).__name__}: {error}")
     print(f"Published {end - before:,} rows; {args.topic} has all {end:,}.")

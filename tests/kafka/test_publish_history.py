@@ -8,12 +8,15 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from uuid import uuid4
 
+import psycopg
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from kafka import KafkaConsumer, TopicPartition
 
 from examples.publish_history import main
+from ratchet import Append, Json, Pipeline, Topic
+from ratchet.testing import Sandbox
 from tests.unit.test_docs import ROOT
 
 pytestmark = pytest.mark.slow
@@ -63,9 +66,9 @@ def test_rerun_after_a_crash(arguments, kafka_properties, client, tmp_path, caps
     [
         ({"at": [START, None]}, "null values"),
         ({"at": [START, START.replace(year=1969)]}, "from 1970 on"),
-        ({"at": [1]}, "must be a timestamp"),
+        ({"at": [1]}, "--unit at=millis"),
         ({"at": [START], "x": [float("nan")]}, "NaN"),
-        ({"time": [START]}, r"No match for .*at"),
+        ({"time": [START]}, "has no column at"),
     ],
 )
 def test_bad_input(arguments, client, tmp_path, columns, message):
@@ -73,3 +76,21 @@ def test_bad_input(arguments, client, tmp_path, columns, message):
     with pytest.raises(SystemExit, match=message):
         main(arguments)
     assert client.offsets(arguments[0]).stable == {0: 0}
+
+
+def test_texts_from_a_table_fit_a_format_with_epoch_times(arguments, kafka_properties, ledger_url, postgres):
+    with psycopg.connect(ledger_url) as conn:
+        conn.execute("create table old as values (2, '2026-03-01T23:00:00.0005-05:00'), (1, '2026-03-02T01:30Z')")
+        conn.execute("create view history as select column1 as id, column2 as at from old")
+    main([*arguments[:5], "--table", "history", "--database", ledger_url, "--unit", "at=millis"])
+    options = {"auto_offset_reset": "earliest", "consumer_timeout_ms": 30_000}
+    with closing(KafkaConsumer(bootstrap_servers=kafka_properties["bootstrap.servers"], **options)) as consumer:
+        consumer.assign([TopicPartition(arguments[0], 0)])
+        records = [next(consumer), next(consumer)]
+    assert [record.timestamp for record in records] == [1772415000000, 1772424000000]
+    source = Topic("t", value=Json("id int, at timestamp(millis)"))
+    spec = Pipeline(name="p", source=source, sinks=[Append("rows", columns="id int, at timestamp")])
+    with Sandbox(spec, postgres.ledger_url) as box:
+        box.commit([record.value for record in records])
+        times = [row["at"] for row in box.query("select at from rows order by id")]
+    assert times == [datetime(2026, 3, 2, 1, 30, tzinfo=UTC), datetime(2026, 3, 2, 4, 0, 0, 500, tzinfo=UTC)]
