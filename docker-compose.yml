@@ -1,6 +1,86 @@
 # All servers on one machine, bound to loopback. See docs/operations/deploy.md for usage and the .env file.
 name: ratchet
 
+# Compose does not recreate a container when a config's content changes, so each service repeats its configs in labels.
+configs:
+  # Docker restarts a container only if it exits. This runs a health check, and ends a service that passed one
+  # earlier but has failed all of them for five minutes. A check that runs out of time shows only that the machine is
+  # busy, so the five minutes begin again.
+  check:
+    content: &check-config |
+      timeout 110 "$$@" && exec touch /dev/shm/healthy
+      if [ $$? = 124 ]; then touch -c /dev/shm/healthy; fi
+      if [ -n "$$(find /dev/shm/healthy -mmin +5 -delete -print 2> /dev/null)" ]; then pkill -KILL -P 1; fi
+      exit 1
+  # Run once, by the image, when the volume is empty.
+  roles:
+    content: |
+      \set ON_ERROR_STOP on
+      \getenv owner RATCHET_OWNER_PASSWORD
+      \getenv pipeline RATCHET_PIPELINE_PASSWORD
+      \getenv reader RATCHET_READER_PASSWORD
+      \getenv airflow AIRFLOW_DB_PASSWORD
+      create role ratchet_owner login password :'owner';
+      create role ratchet_pipeline login password :'pipeline';
+      create role ratchet_reader login password :'reader';
+      create role airflow login password :'airflow';
+      create database ratchet owner ratchet_owner;
+      create database airflow owner airflow;
+      revoke all on database ratchet, airflow from public;
+      grant connect on database ratchet to ratchet_pipeline, ratchet_reader;
+  # Spark Connect has no TLS of its own, so nginx stands before it.
+  tls:
+    content: &tls-config |
+      pid /tmp/nginx.pid;
+      error_log stderr warn;
+      events {}
+      http {
+        access_log off;
+        # A slice may say nothing for long, and keeps its connection.
+        grpc_read_timeout 1d;
+        grpc_send_timeout 1d;
+        client_body_timeout 1d;
+        send_timeout 1d;
+        keepalive_timeout 1d;
+        keepalive_requests 1000000000;
+        client_max_body_size 0;
+        client_body_temp_path /tmp/nginx-client;
+        proxy_temp_path /tmp/nginx-proxy;
+        fastcgi_temp_path /tmp/nginx-fastcgi;
+        uwsgi_temp_path /tmp/nginx-uwsgi;
+        scgi_temp_path /tmp/nginx-scgi;
+        server {
+          listen 15002 ssl http2;
+          ssl_certificate /opt/certificate/spark.crt;
+          ssl_certificate_key /opt/spark/spark.key;
+          ssl_protocols TLSv1.2 TLSv1.3;
+          location / {
+            grpc_pass grpc://127.0.0.1:15003;
+          }
+        }
+      }
+  spark:
+    content: &spark-config |
+      spark.connect.grpc.binding.address 127.0.0.1
+      spark.connect.grpc.binding.port 15003
+      spark.connect.execute.manager.abandonedTombstonesSize 10
+      spark.driver.memory 2g
+      spark.driver.extraJavaOptions -XX:+UseParallelGC
+      spark.python.daemon.module ratchet.spark.workers
+      spark.kafka.consumer.cache.capacity 4
+      spark.kafka.consumer.cache.timeout 10s
+      spark.kafka.consumer.cache.evictorThreadRunInterval 5s
+      spark.kafka.consumer.fetchedData.cache.timeout 10s
+      spark.kafka.consumer.fetchedData.cache.evictorThreadRunInterval 5s
+      spark.python.authenticate.socketTimeout 600s
+      spark.network.timeout 900s
+      spark.ui.enabled false
+      spark.ui.showConsoleProgress false
+      spark.sql.session.timeZone UTC
+      spark.sql.warehouse.dir /opt/spark/warehouse
+      spark.local.dir /opt/spark/local
+      spark.log.level WARN
+
 x-ratchet: &ratchet
   image: ratchet:0.3.0
   init: true
@@ -42,7 +122,9 @@ x-airflow: &airflow
     - certificate:/opt/certificate:ro
     - lake:/opt/lake
   configs: [check]
-  depends_on:
+  labels:
+    ratchet.config.check: *check-config
+  depends_on: &airflow-dependencies
     topics:
       condition: service_completed_successfully
     init:
@@ -170,7 +252,7 @@ services:
         nginx -c /etc/tls.conf -g 'daemon off;' &
         jars=$$(echo .jars/spark/*.jar)
         spark-submit --master 'local[*]' --jars "$${jars// /,}" --properties-file /etc/spark.conf \
-          include/ratchet/spark/connect_server.py &
+          --conf spark.sql.shuffle.partitions=$$(nproc) include/ratchet/spark/connect_server.py &
         # If either process ends, the container exits and is restarted.
         wait -n
     configs:
@@ -179,14 +261,18 @@ services:
         target: /etc/spark.conf
       - source: tls
         target: /etc/tls.conf
+    labels:
+      ratchet.config.check: *check-config
+      ratchet.config.spark: *spark-config
+      ratchet.config.tls: *tls-config
     volumes:
       - spark:/opt/spark
       - certificate:/opt/certificate
       - lake:/opt/lake
     healthcheck:
-      test: [CMD, sh, /check, python, -c, "import socket; [socket.create_connection(('localhost', p), 5) for p in (15002, 15003)]"]
+      test: [CMD, sh, /check, python, -c, "import socket; [socket.create_connection(('localhost', p), 30) for p in (15002, 15003)]"]
       interval: 5s
-      timeout: 30s
+      timeout: 2m
       retries: 24
 
   init:
@@ -211,18 +297,23 @@ services:
     ports:
       - 127.0.0.1:${AIRFLOW_PORT:-8080}:8080
     healthcheck:
-      test: [CMD, sh, /check, python, -c, "import urllib.request as r; r.urlopen('http://localhost:8080/api/v2/version', timeout=5)"]
+      test: [CMD, sh, /check, python, -c, "import urllib.request as r; r.urlopen('http://localhost:8080/api/v2/version', timeout=60)"]
       interval: 10s
-      timeout: 30s
+      timeout: 2m
       retries: 12
 
   scheduler:
     <<: *airflow
     command: [airflow, scheduler, --skip-serve-logs]
+    # Tasks and triggers get their connections from the API server.
+    depends_on: &after-api-server
+      <<: *airflow-dependencies
+      api-server:
+        condition: service_healthy
     healthcheck: &job-check
       test: [CMD, sh, /check, airflow, jobs, check, --job-type, SchedulerJob, --local]
       interval: 30s
-      timeout: 30s
+      timeout: 2m
       retries: 5
       start_period: 60s
 
@@ -236,6 +327,7 @@ services:
   triggerer:
     <<: *airflow
     command: [airflow, triggerer, --skip-serve-logs]
+    depends_on: *after-api-server
     healthcheck:
       <<: *job-check
       test: [CMD, sh, /check, airflow, jobs, check, --job-type, TriggererJob, --local]
@@ -247,78 +339,3 @@ volumes:
   lake:
   postgres:
   spark:
-
-configs:
-  # Docker restarts a container only if it exits. This runs a health check, and ends a service that passed one
-  # earlier but not in the last five minutes.
-  check:
-    content: |
-      timeout 25 "$$@" && exec touch /dev/shm/healthy
-      if [ -n "$$(find /dev/shm/healthy -mmin +5 -delete -print 2> /dev/null)" ]; then pkill -KILL -P 1; fi
-      exit 1
-  # Run once, by the image, when the volume is empty.
-  roles:
-    content: |
-      \set ON_ERROR_STOP on
-      \getenv owner RATCHET_OWNER_PASSWORD
-      \getenv pipeline RATCHET_PIPELINE_PASSWORD
-      \getenv reader RATCHET_READER_PASSWORD
-      \getenv airflow AIRFLOW_DB_PASSWORD
-      create role ratchet_owner login password :'owner';
-      create role ratchet_pipeline login password :'pipeline';
-      create role ratchet_reader login password :'reader';
-      create role airflow login password :'airflow';
-      create database ratchet owner ratchet_owner;
-      create database airflow owner airflow;
-      revoke all on database ratchet, airflow from public;
-      grant connect on database ratchet to ratchet_pipeline, ratchet_reader;
-  # Spark Connect has no TLS of its own, so nginx stands before it.
-  tls:
-    content: |
-      pid /tmp/nginx.pid;
-      error_log stderr warn;
-      events {}
-      http {
-        access_log off;
-        # A slice may say nothing for long, and keeps its connection.
-        grpc_read_timeout 1d;
-        grpc_send_timeout 1d;
-        client_body_timeout 1d;
-        send_timeout 1d;
-        keepalive_timeout 1d;
-        keepalive_requests 1000000000;
-        client_max_body_size 0;
-        client_body_temp_path /tmp/nginx-client;
-        proxy_temp_path /tmp/nginx-proxy;
-        fastcgi_temp_path /tmp/nginx-fastcgi;
-        uwsgi_temp_path /tmp/nginx-uwsgi;
-        scgi_temp_path /tmp/nginx-scgi;
-        server {
-          listen 15002 ssl http2;
-          ssl_certificate /opt/certificate/spark.crt;
-          ssl_certificate_key /opt/spark/spark.key;
-          ssl_protocols TLSv1.2 TLSv1.3;
-          location / {
-            grpc_pass grpc://127.0.0.1:15003;
-          }
-        }
-      }
-  spark:
-    content: |
-      spark.connect.grpc.binding.address 127.0.0.1
-      spark.connect.grpc.binding.port 15003
-      spark.connect.execute.manager.abandonedTombstonesSize 10
-      spark.driver.memory 2g
-      spark.driver.extraJavaOptions -XX:+UseParallelGC
-      spark.python.daemon.module ratchet.spark.workers
-      spark.kafka.consumer.cache.capacity 4
-      spark.kafka.consumer.cache.timeout 10s
-      spark.kafka.consumer.cache.evictorThreadRunInterval 5s
-      spark.kafka.consumer.fetchedData.cache.timeout 10s
-      spark.kafka.consumer.fetchedData.cache.evictorThreadRunInterval 5s
-      spark.ui.enabled false
-      spark.ui.showConsoleProgress false
-      spark.sql.session.timeZone UTC
-      spark.sql.warehouse.dir /opt/spark/warehouse
-      spark.local.dir /opt/spark/local
-      spark.log.level WARN

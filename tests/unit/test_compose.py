@@ -175,8 +175,6 @@ def test_spark_has_the_settings_that_the_embedded_server_was_measured_with(compo
         "spark.driver.memory",
         "spark.sql.warehouse.dir",
         "spark.local.dir",
-        "spark.network.timeout",
-        "spark.python.authenticate.socketTimeout",
         "spark.sql.shuffle.partitions",
     }
     assert {n: v for n, v in ours.items() if n not in elsewhere} == {
@@ -261,3 +259,42 @@ def test_only_a_service_that_stays_unhealthy_is_ended(compose, tmp_path):
     assert [check("false"), check("true"), check("false")] == [(1, False), (0, False), (1, False)]
     os.utime(tmp_path / "healthy", (0, 0))
     assert [check("false"), check("false")] == [(1, True), (1, False)]
+
+
+def test_a_slow_check_ends_no_service(compose, tmp_path):
+    script = compose["configs"]["check"]["content"].replace("/dev/shm", str(tmp_path)).replace("pkill", "echo")
+    limit = re.search(r"timeout (\d+)", script)
+    assert "kill" not in script
+    checked = [each["healthcheck"] for each in compose["services"].values() if "/check" in str(each.get("healthcheck"))]
+    assert {each["timeout"] for each in checked} == {"2m"} and int(limit[1]) < 120
+
+    def check(*command):
+        result = subprocess.run(
+            ["sh", "-c", script.replace(limit[0], "timeout 0.1"), "check", *command], capture_output=True
+        )
+        return result.returncode, bool(result.stdout)
+
+    assert check("sleep", "60") == (1, False) and not (tmp_path / "healthy").exists()
+    (tmp_path / "healthy").touch()
+    os.utime(tmp_path / "healthy", (0, 0))
+    assert [check("sleep", "60"), check("false")] == [(1, False), (1, False)]
+
+
+def test_tasks_and_triggers_wait_for_the_api_server(compose):
+    services = compose["services"]
+    for name in ("scheduler", "triggerer"):
+        assert services[name]["depends_on"].keys() == {"api-server", *services["api-server"]["depends_on"]}
+
+
+def test_spark_shuffles_into_one_partition_per_core(compose, tmp_path):
+    program(tmp_path, "nginx", "true")
+    program(tmp_path, "nproc", "echo 6")
+    script = "nginx -c" + compose["services"]["spark"]["command"][-1].partition("nginx -c")[2]
+    arguments = subprocess.check_output(["bash", "-ec", script], env=program(tmp_path, "spark-submit", 'echo "$@"'))
+    assert b"--conf spark.sql.shuffle.partitions=6 include/" in arguments
+
+
+def test_each_config_is_in_its_services_labels(compose):
+    for service in (each for each in compose["services"].values() if each["image"].startswith("ratchet:")):
+        names = [each if isinstance(each, str) else each["source"] for each in service["configs"]]
+        assert [*service["labels"].values()] == [compose["configs"][name]["content"] for name in names]
