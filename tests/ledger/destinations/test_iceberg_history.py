@@ -4,6 +4,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from pyiceberg.table.update import SetPartitionStatisticsUpdate
 
 from ratchet.destinations.iceberg import expiry
 from ratchet.operate.delivery.optimize import describe, optimize
@@ -94,3 +95,17 @@ def test_a_snapshot_stays_for_a_day_after_it_was_current(postgres, home, monkeyp
     *earlier, last = metadata.snapshot_log
     after_a_pause = [*earlier, last.model_copy(update={"timestamp_ms": last.timestamp_ms + 300 * 3_600_000})]
     assert [due(hours, snapshot_log=after_a_pause) for hours in (323, 325)] == [1, 2]
+
+
+@in_iceberg
+def test_expiry_removes_partition_statistics(postgres, home):
+    with loaded(postgres, home, 4) as box:
+        table, snapshots = home.loaded(), snapshots_of(home)
+        for each in snapshots:
+            file = {"snapshot-id": each.snapshot_id, "statistics-path": "unread.parquet", "file-size-in-bytes": 1}
+            table.catalog.commit_table(table, (), (SetPartitionStatisticsUpdate(partition_statistics=file),))
+        # This leaves its entry behind, as earlier releases did.
+        expire_with_pyiceberg(home, snapshots[:1])
+        keep_newest(box, 2)
+    remaining = {each.snapshot_id for each in home.loaded().metadata.partition_statistics}
+    assert remaining == {each.snapshot_id for each in snapshots[-2:]}

@@ -63,9 +63,12 @@ def _apply(update: HistoryUpdate, base: TableMetadata, context: _TableMetadataUp
         end = base.next_sequence_number()
         gaps = (n for n in range(start + 1, len(log)) if _may_lack_entries(log[n - 1], log[n], by_id, end))
         start = max(gaps, default=start)
-    # The library's removal also drops the snapshots' statistics.
+    # The library's removal also drops the snapshots' table statistics, but not their partition statistics.
     metadata = _apply_table_update.dispatch(RemoveSnapshotsUpdate)(update, base, context)
-    return metadata.model_copy(update={"snapshots": list(kept.values()), "snapshot_log": log[start:]})
+    statistics = [each for each in base.partition_statistics if each.snapshot_id in kept]
+    return metadata.model_copy(
+        update={"snapshots": list(kept.values()), "snapshot_log": log[start:], "partition_statistics": statistics}
+    )
 
 
 def _may_lack_entries(
