@@ -9,11 +9,11 @@ from typing import Any, cast
 
 import psycopg
 from sqlalchemy import (
+    URL,
     Connection,
     Engine,
     create_engine,
     event,
-    make_url,
     text,
 )
 from sqlalchemy.exc import (
@@ -29,6 +29,7 @@ from ratchet.errors import ConnectionsTaken, LedgerUnreachable, Locked, NotMigra
 from ratchet.ledger import crowded, iam, migrations
 from ratchet.ledger.cursor import use_lazy_descriptions
 from ratchet.ledger.statement_cache import StatementCache
+from ratchet.ledger.urls import display_url, parse_url
 
 _UNDEFINED_TABLE = "42P01"
 _NOT_ALLOWED = "42501"
@@ -60,11 +61,16 @@ IDLE_SECONDS = 60
 process that is stopped has locked."""
 
 
+def default_timeouts(url: URL) -> dict[str, Any]:
+    """Return the settings of PATIENCE that the URL does not set itself."""
+    return {name: value for name, value in PATIENCE.items() if name not in url.query}
+
+
 class Ledger:
     """One database that holds the ledger and the sinks beside it.
 
     `url` is a libpq URL, `name` what PostgreSQL shows of its sessions. Connections are made when they are needed and
-    answer within 10 s or not at all; where a limit on their number is reached, one is waited for, unless not `waits`.
+    answer within the URL's `connect_timeout`, or 10 s; at a limit on their number, one is waited for if `waits`.
     With `lock_seconds` no lock is waited for any longer, and Locked is raised.
     A database transaction raises NotMigrated if the ledger has another schema revision than this version needs.
     """
@@ -75,15 +81,16 @@ class Ledger:
         self.url, self._lock_seconds = url, lock_seconds
         self._guard = migrations.GUARD
         try:
+            parsed = parse_url(url)
             self.engine = create_engine(
-                make_url(url).set(drivername="postgresql+psycopg"),
+                parsed.set(drivername="postgresql+psycopg"),
                 pool_size=pool_size,
                 isolation_level=ISOLATION,
                 pool_pre_ping=True,
                 execution_options={"compiled_cache": StatementCache()},
                 # No sink has such columns, and each new engine would look for their type.
                 use_native_hstore=False,
-                connect_args={"application_name": name, **BY_A_POOLER, **PATIENCE},
+                connect_args={"application_name": name, **BY_A_POOLER, **default_timeouts(parsed)},
             )
         except (ArgumentError, ValueError):
             # Not shown: it may hold a password.
@@ -185,7 +192,7 @@ class Ledger:
             raise
 
     def _lost(self, why: str, in_commit: bool) -> LedgerUnreachable:
-        where = self.engine.url.set(drivername="postgresql", query={}).render_as_string(hide_password=True)
+        where = display_url(self.engine.url)
         if in_commit:
             return OutcomeUnknown(
                 f"the connection to the ledger at {where} was lost during a commit: {why}; the outcome is unknown. It "

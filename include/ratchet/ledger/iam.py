@@ -93,7 +93,8 @@ def quiet_botocore() -> None:
 
 def _token(url: str) -> str:
     parts, credentials = urlsplit(url), _credentials(url)
-    if not parts.hostname or not parts.username or "," in parts.hostname or "host" in parse_qs(parts.query):
+    has_several_hosts = "," in parts.netloc.rpartition("@")[2]
+    if not parts.hostname or not parts.username or has_several_hosts or "host" in parse_qs(parts.query):
         raise SettingsError("a PostgreSQL connection with 'iam' needs a login and a single host name. Set both.")
     if credentials and credentials.expires_at and credentials.expires_at <= time.time():
         raise LedgerUnreachable(

@@ -18,7 +18,6 @@ import psycopg
 import pyarrow as pa
 from psycopg import sql
 from psycopg.rows import dict_row
-from sqlalchemy import make_url
 
 from ratchet.destinations.port import Destination, Owner, Reach
 from ratchet.errors import SettingsError
@@ -26,6 +25,7 @@ from ratchet.extras import require
 from ratchet.ledger import kept
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import LineTopic, Topics, of_line
+from ratchet.ledger.urls import parse_url
 from ratchet.ledger.work import Run, SliceWork, Tag, Vote
 from ratchet.operate.delivery.optimize import optimize
 from ratchet.operate.migrate import migrate
@@ -329,7 +329,7 @@ def _database(server: str) -> Generator[str]:
     with psycopg.connect(server, autocommit=True) as conn:
         conn.execute(sql.SQL("create database {}").format(sql.Identifier(name)))
         try:
-            yield make_url(server).set(database=name).render_as_string(hide_password=False)
+            yield parse_url(server).set(database=name).render_as_string(hide_password=False)
         finally:
             conn.execute(sql.SQL("drop database {} with (force)").format(sql.Identifier(name)))
 

@@ -18,7 +18,6 @@ from sqlalchemy import (
     Text,
     create_engine,
     func,
-    make_url,
     select,
     text,
     update,
@@ -36,7 +35,8 @@ from ratchet.destinations.port import Mark, Outside, Owner, Presence, missing_ta
 from ratchet.destinations.reader import Reader
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
 from ratchet.ledger import iam
-from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound, driver_of
+from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, bound, default_timeouts, driver_of
+from ratchet.ledger.urls import parse_url
 from ratchet.ledger.work import Relation, counted
 from ratchet.sinks import catalog
 from ratchet.sinks.schema.names import is_blocked, vacate
@@ -87,11 +87,12 @@ class PostgresClient(Outside):
     def connected(cls, address: str, relation: Relation, owner: Owner, url: str) -> Generator[PostgresClient]:
         """Open the table, given the database's libpq URL."""
         try:
+            parsed = parse_url(url)
             engine = create_engine(
-                make_url(url).set(drivername="postgresql+psycopg"),
+                parsed.set(drivername="postgresql+psycopg"),
                 pool_size=1,
                 isolation_level=ISOLATION,
-                connect_args={"application_name": "ratchet destination", **BY_A_POOLER, **PATIENCE},
+                connect_args={"application_name": "ratchet destination", **BY_A_POOLER, **default_timeouts(parsed)},
             )
         except (ArgumentError, ValueError):
             # The message omits the URL, which may contain a password.
