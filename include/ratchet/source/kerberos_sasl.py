@@ -11,7 +11,7 @@ from typing import Any
 from kafka.net.sasl import register_sasl_mechanism
 from kafka.net.sasl.gssapi import SaslMechanismGSSAPI
 
-from ratchet import extras
+from ratchet import extras, patches
 from ratchet.errors import BrokerUnreachable, SettingsError
 from ratchet.source.kerberos import SERVICE, KerberosLogin
 
@@ -23,6 +23,7 @@ _lock = Lock()
 
 def kerberos_settings(login: KerberosLogin) -> dict[str, object]:
     """Return kafka-python's arguments for the login."""
+    patches.require_state(SaslMechanismGSSAPI, "_is_done", "_is_authenticated", "_client_ctx", "_next_token", "auth_id")
     register_sasl_mechanism("GSSAPI", _Mechanism, overwrite=True)
     # kafka-python rejects unknown arguments, but passes this one to the mechanism unchanged.
     return {"sasl_mechanism": "GSSAPI", "sasl_kerberos_name": login}

@@ -14,6 +14,7 @@ from py4j.protocol import Py4JError
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
+from ratchet import patches
 from ratchet.errors import EngineUnreachable, SettingsError, SpecError
 from ratchet.source.properties import login_modules
 from ratchet.spark import failure, plan_cache
@@ -229,7 +230,7 @@ def _open_session(
 
     # The server keeps analysed plans by a number that each client counts from 0: in a session that one process leaves
     # to the next, it would take a plan of the last job for one of this job, with the views that the last one had.
-    LogicalPlan._nextPlanId = secrets.randbelow(2**62)
+    patches.replace(LogicalPlan, "_nextPlanId", secrets.randbelow(2**62))
     separator = "" if url.endswith(";") else ";" if "/;" in url else "/;"
     for session in ids:
         # The builder that takes a channel leaves to its caller to say that this process is a client.
@@ -266,22 +267,23 @@ def _drop_views(session: SparkSession) -> None:
 
 def _track_commands(session: SparkSession) -> None:
     """Mark the session when it runs a command. Only commands create views, and listing views costs a query."""
-    execute = session.client.execute_command
+    execute = patches.original(session.client, "execute_command")
 
     def execute_and_mark(*args: object, **kwargs: object) -> object:
         result = execute(*args, **kwargs)
         session.conf.set(_MAY_HAVE_VIEWS, "true")
         return result
 
-    session.client.execute_command = execute_and_mark
+    patches.replace(session.client, "execute_command", execute_and_mark)
 
 
 def _release(session: SparkSession) -> None:
     """Have the server forget the session; one that does not answer will when it expires."""
+    release_session = patches.original(session.client, "release_session")
 
     def release() -> None:
         with suppress(Exception):
-            session.client.release_session()
+            release_session()
 
     asking = threading.Thread(target=release, daemon=True, name=f"release of {session.session_id}")
     asking.start()
@@ -290,7 +292,7 @@ def _release(session: SparkSession) -> None:
 
 def _leave(session: SparkSession) -> None:
     """Close this end of the session, and forget it as the active one, which F.udf and others look for."""
-    session.release_session_on_close = False
+    patches.replace(session, "release_session_on_close", False)
     session.stop()
 
 

@@ -20,10 +20,11 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, BinaryIO, cast
+from typing import Any, BinaryIO
 
 from pyspark import daemon
 
+from ratchet import patches
 from ratchet.spark.shipping.importer import IMPORTER
 from ratchet.spark.version_check import RELOADS
 
@@ -46,11 +47,12 @@ def main(arguments: list[str]) -> None:
     os.environ[RELOADS] = "1"
     started = int(replaced[1]) if replaced else _now() - _age()
     preload()
-    worker: Any = importlib.import_module(module)
-    worker.main = ReloadingMain(module, worker.main, started, is_new=not replaced)
+    worker = importlib.import_module(module)
+    reloading = ReloadingMain(module, patches.original(worker, "main"), started, is_new=not replaced)
+    patches.replace(worker, "main", reloading)
     if "worker_main" in vars(daemon):
         # Older versions of the daemon bind the function on import.
-        cast(Any, daemon).worker_main = worker.main
+        patches.replace(daemon, "worker_main", reloading)
     # Objects that the collector never visits stay shared between the forks.
     gc.freeze()
     if replaced:
@@ -85,7 +87,7 @@ def _defer_hangups() -> None:
     A daemon that stops, as when Spark restarts a slow one, ends its workers with SIGHUP. A fork inherits the daemon's
     SIG_IGN, so a worker that was still starting would miss the signal and stay for good.
     """
-    serve = daemon.worker
+    serve = patches.original(daemon, "worker")
 
     def serve_until_hangup(sock: socket.socket, authenticated: bool) -> int:
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
@@ -93,7 +95,7 @@ def _defer_hangups() -> None:
         return serve(sock, authenticated)
 
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
-    daemon.worker = serve_until_hangup
+    patches.replace(daemon, "worker", serve_until_hangup)
 
 
 class ReloadingMain:

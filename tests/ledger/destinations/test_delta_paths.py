@@ -7,16 +7,19 @@ from unittest.mock import patch
 
 import pyarrow as pa
 import pytest
-from deltalake import DeltaTable
+from deltalake import DeltaTable, write_deltalake
 from deltalake.transaction import AddAction
 
 from ratchet.destinations.delta_lake import log as delta_log
 from ratchet.destinations.delta_lake import relocation
 from ratchet.destinations.delta_lake.client import DeltaLakeClient
+from ratchet.destinations.delta_lake.reader import DeltaLakeReader
+from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.errors import DestinationRefused
 from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.delivery.repair import repair
 from ratchet.operate.migrate import migrate
+from ratchet.spec.columns import parse_columns
 
 from ..staging import appended
 from .direct import DeltaHome, DirectPipeline
@@ -249,3 +252,11 @@ def test_compaction_of_a_repaired_tilde_partition(keyed):
     repair(keyed.ledger, keyed.spec, keyed.opens)
     assert DeltaTable(keyed.place.to.name).optimize.compact()["numFilesAdded"] == len(NAMES)
     keyed.is_whole()
+
+
+@pytest.mark.parametrize("name", ["a b", "ä#?"])
+def test_reader_opens_a_folder_with_special_characters(tmp_path, name):
+    storage = Storage(str(tmp_path / name))
+    write_deltalake(storage.place, pa.table({"a": [7]}))
+    reader = DeltaLakeReader(DeltaTable(storage.place), storage)
+    assert [batch.to_pylist() for batch in reader.rows(parse_columns("a bigint"), None)] == [[{"a": 7}]]

@@ -166,7 +166,7 @@ PLANTS = [
     plant(
         "a job is given the plans of the job before it in its session",
         "spark/engine.py",
-        "    LogicalPlan._nextPlanId = secrets.randbelow(2**62)\n",
+        '    patches.replace(LogicalPlan, "_nextPlanId", secrets.randbelow(2**62))\n',
         "",
         layers=SPARK,
     ),

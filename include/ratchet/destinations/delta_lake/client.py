@@ -117,7 +117,7 @@ class DeltaLakeClient(LakeClient):
             if table is None:
                 raise DestinationRefused(f"{self._where}: {self.GONE}")
             mark = self._mark(table)
-        yield mark, DeltaLakeReader(table)
+        yield mark, DeltaLakeReader(table, self._storage)
 
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
         with self._translating_errors():

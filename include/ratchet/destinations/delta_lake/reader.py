@@ -13,6 +13,7 @@ import pyarrow as pa
 from deltalake import DeltaTable, QueryBuilder
 from deltalake.fs import DeltaStorageHandler
 
+from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.reader import Reader
 from ratchet.destinations.storage.parquet_batches import open_parquet, read_batches
 from ratchet.spec.columns import Column
@@ -21,8 +22,8 @@ from ratchet.spec.columns import Column
 class DeltaLakeReader(Reader):
     """The version at which a table was loaded."""
 
-    def __init__(self, table: DeltaTable):
-        self._table = table
+    def __init__(self, table: DeltaTable, storage: Storage):
+        self._table, self._storage = table, storage
 
     def rows(self, columns: Sequence[Column], first: int | None) -> Generator[pa.RecordBatch]:
         wanted = {column.name for column in columns}
@@ -33,7 +34,7 @@ class DeltaLakeReader(Reader):
 
     def _read_files(self, schema: pa.Schema, first: int | None) -> Iterator[pa.RecordBatch]:
         files = pa.table(self._table.get_add_actions()).flatten()
-        storage = DeltaStorageHandler.from_table(self._table._table, self._table._storage_options)
+        storage = DeltaStorageHandler(self._storage.place, self._storage.options)
         partitions = [name for name in self._table.metadata().partition_columns if name in schema.names]
         newest = files["max._txid"].to_pylist() if "max._txid" in files.column_names else [None] * len(files)
         for index, txid in enumerate(newest):

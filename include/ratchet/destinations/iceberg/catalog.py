@@ -8,27 +8,31 @@ from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from importlib.util import find_spec
+from threading import Lock
 from time import monotonic
 from typing import Any, cast
 
 from requests import Session, post
-from sqlalchemy import Connection, event, inspect, make_url
+from requests.auth import HTTPBasicAuth
+from sqlalchemy import Connection, event, inspect
 from sqlalchemy.exc import ArgumentError, IntegrityError, OperationalError, ProgrammingError
 
+from ratchet import patches
 from ratchet.destinations.connections import Connections, ConnectionType
 from ratchet.destinations.storage.s3 import CA_FILE, resolve_store
 from ratchet.destinations.storage.warehouse import check_properties
 from ratchet.errors import SettingsError
 from ratchet.extras import require
-from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound
+from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, bound, default_timeouts
 from ratchet.ledger.iam import quiet_botocore
+from ratchet.ledger.urls import parse_url
 from ratchet.values.ignored_settings import WARNINGS, warn_ignored
 from ratchet.values.login_settings import Login, ignore, unused
 
 try:
     from pyiceberg.catalog import Catalog
     from pyiceberg.catalog.rest import RestCatalog
-    from pyiceberg.catalog.rest.auth import OAuth2AuthManager, OAuth2TokenProvider
+    from pyiceberg.catalog.rest.auth import AuthManager, AuthManagerAdapter, OAuth2AuthManager, OAuth2TokenProvider
     from pyiceberg.catalog.sql import IcebergTables, SqlCatalog
     from pyiceberg.exceptions import NoSuchPropertyException
 except ModuleNotFoundError:
@@ -144,7 +148,7 @@ def properties_of(where: str, uri: str, login: str | None, password: str | None,
 def _with_login(where: str, uri: str, login: str | None, password: str | None) -> str:
     """Add the connection's login to a SQL catalog's URL."""
     try:
-        url = make_url(uri)
+        url = parse_url(uri)
     except (ArgumentError, ValueError):
         # `opened` reports it.
         return uri
@@ -223,10 +227,10 @@ def create_catalog_tables(catalog: Catalog) -> None:
 
 
 def _sql(name: str, properties: dict[str, Any]) -> SqlCatalog:
-    url = make_url(properties["uri"])
+    url = parse_url(properties["uri"])
     is_postgresql = url.get_backend_name() == "postgresql"
     if is_postgresql:
-        timeouts = {setting: str(value) for setting, value in PATIENCE.items() if setting not in url.query}
+        timeouts = {setting: str(value) for setting, value in default_timeouts(url).items()}
         url = url.set(drivername="postgresql+psycopg").update_query_dict(timeouts)
     # Read-only callers must not create tables.
     options = {**properties, "uri": url.render_as_string(hide_password=False), "init_catalog_tables": "false"}
@@ -249,8 +253,16 @@ def _set_timeouts(conn: Connection) -> None:
     bound(conn, IDLE_SECONDS, "local")
 
 
+def auth_manager(catalog: Catalog) -> AuthManager:
+    """Return the login of a REST catalog that `opened` has returned."""
+    return cast(_Rest, catalog).auth_manager
+
+
+@patches.overriding
 class _Rest(RestCatalog):
     """A REST catalog with timeouts."""
+
+    auth_manager: AuthManager
 
     def _config_headers(self, session: Session) -> None:
         # The only hook before the login. A timeout on the session also covers the adapter that SigV4 mounts.
@@ -263,7 +275,7 @@ class _Rest(RestCatalog):
             require("aws", where)
         quiet_botocore()
         super()._init_sigv4(session)
-        signer = vars(session.get_adapter(self.uri))["_boto_session"]
+        signer = patches.original(session.get_adapter(self.uri), "_boto_session")
         if not (signer.region_name or self.properties.get("rest.signing-region")) or not signer.get_credentials():
             raise SettingsError(
                 f"{where} needs AWS credentials and a region. Name an aws connection that has both in 'aws_conn_id'."
@@ -271,21 +283,34 @@ class _Rest(RestCatalog):
 
     def _create_session(self) -> Session:
         session = super()._create_session()
-        if type(self._auth_manager) is OAuth2AuthManager:
-            auth = cast("dict[str, Any]", self.properties["auth"])
-            self._auth_manager.token_provider = _TokenProvider(**auth[auth["type"]])
+        self.auth_manager = cast(AuthManagerAdapter, session.auth).auth_manager
+        if type(self.auth_manager) is OAuth2AuthManager:
+            patches.replace(self.auth_manager, "token_provider", _TokenProvider(self.auth_manager.token_provider))
         return session
 
 
-class _TokenProvider(OAuth2TokenProvider):
+class _TokenProvider:
     """Tokens for auth.type=oauth2, which pyiceberg requests outside the session and without a timeout."""
 
-    def _refresh_token(self) -> None:
-        form = {"grant_type": "client_credentials", "scope": self.scope or None}
-        response = post(self.token_url, form, headers={"Authorization": self._client_secret_header}, timeout=_SECONDS)
+    def __init__(self, settings: OAuth2TokenProvider):
+        self._settings, self._lock = settings, Lock()
+        self._token, self._expires_at = "", 0.0
+
+    def get_token(self) -> str:
+        with self._lock:
+            if not self._token or monotonic() >= self._expires_at:
+                self._refresh()
+            return self._token
+
+    def _refresh(self) -> None:
+        settings = self._settings
+        form = {"grant_type": "client_credentials", "scope": settings.scope or None}
+        # requests would encode text as Latin-1.
+        login = f"{settings.client_id}".encode(), f"{settings.client_secret}".encode()
+        response = post(settings.token_url, form, auth=HTTPBasicAuth(*login), timeout=_SECONDS)
         response.raise_for_status()
         grant = response.json()
-        lifetime = grant.get("expires_in", self.expires_in)
+        lifetime = grant.get("expires_in", settings.expires_in)
         if lifetime is None:
             raise ValueError("the token has no lifetime; set auth.oauth2.expires_in in the connection's extra")
-        self._token, self._expires_at = grant["access_token"], int(monotonic() + lifetime - self.refresh_margin)
+        self._token, self._expires_at = grant["access_token"], int(monotonic() + lifetime - settings.refresh_margin)

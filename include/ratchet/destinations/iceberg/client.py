@@ -45,6 +45,7 @@ from pyiceberg.table.update.snapshot import _MergeAppendFiles, _OverwriteFiles
 from pyiceberg.transforms import parse_transform
 from sqlalchemy.exc import IntegrityError, InterfaceError, OperationalError
 
+from ratchet import patches
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.iceberg import expiry, history
@@ -296,10 +297,10 @@ class IcebergClient(LakeClient):
         summary = {**properties, "ratchet.txid": str(txid)} if txid is not None else properties
         dropped = []
         if deletion is not None:
-            rewritten = DataFiles(transaction._table.io, transaction.table_metadata, self._where)
+            rewritten = DataFiles(transaction.table.io, transaction.table_metadata, self._where)
             dropped = rewritten.without_rows(deletion)
             added = [*added, *rewritten.done]
-        transaction.set_properties(properties | rollback_evidence(transaction._table, added, dropped))
+        transaction.set_properties(properties | rollback_evidence(transaction.table, added, dropped))
         # Streaming readers accept only append snapshots.
         snapshot = _new_snapshot(transaction, summary, overwrites=bool(dropped))
         if deletion is not None and dropped:
@@ -361,17 +362,21 @@ class IcebergClient(LakeClient):
 class SingleAttempt(Transaction):
     """A transaction that is never rebased onto concurrent commits."""
 
+    def __init__(self, table: Table):
+        super().__init__(table)
+        self.table = table
+
     @property
     def table_metadata(self) -> TableMetadata:
         """The metadata with the staged updates. pyiceberg would copy every snapshot on each of its many accesses."""
-        metadata, context = self._table.metadata, _TableMetadataUpdateContext()
+        metadata, context = self.table.metadata, _TableMetadataUpdateContext()
         for update in self._updates:
             metadata = _apply_table_update(update, metadata, context)
         return metadata
 
     def commit_once(self) -> None:
         """Commit, or raise CommitFailedException if the table has changed."""
-        metadata = self._table.metadata
+        metadata = self.table.metadata
         layout = (
             AssertTableUUID(uuid=metadata.table_uuid),
             AssertCurrentSchemaId.model_validate({"current-schema-id": metadata.current_schema_id}),
@@ -379,7 +384,7 @@ class SingleAttempt(Transaction):
         )
         requirements = {type(each): each for each in (*layout, *self._requirements)}
         # A table that was optimized only once gets its history corrected here.
-        self._table._do_commit((*history.updates(self._table), *self._updates), tuple(requirements.values()))
+        self.table._do_commit((*history.updates(self.table), *self._updates), tuple(requirements.values()))
 
 
 @contextmanager
@@ -413,14 +418,15 @@ def _partition(schema: Schema, part: Part, number: int) -> PartitionField:
     return PartitionField(source_id=source, field_id=number, transform=parse_transform(transform), name=part.name)
 
 
-def _new_snapshot(transaction: Transaction, summary: dict[str, str], *, overwrites: bool) -> _MergeAppendFiles:
+def _new_snapshot(transaction: SingleAttempt, summary: dict[str, str], *, overwrites: bool) -> _MergeAppendFiles:
     """Begin a snapshot, and enable manifest merging unless the table's owner has configured it."""
     if TableProperties.MANIFEST_MERGE_ENABLED not in transaction.table_metadata.properties:
         transaction.set_properties({TableProperties.MANIFEST_MERGE_ENABLED: "true"})
     producer, operation = (_Overwrite, Operation.OVERWRITE) if overwrites else (_Append, Operation.APPEND)
-    return producer(operation, transaction, transaction._table.io, snapshot_properties=summary)
+    return producer(operation, transaction, transaction.table.io, snapshot_properties=summary)
 
 
+@patches.overriding
 class _Append(_MergeAppendFiles):
     def _process_manifests(self, manifests: list[ManifestFile]) -> list[ManifestFile]:
         """Merge only manifests of similar size. pyiceberg would rewrite the entries of all files each time."""
@@ -435,11 +441,12 @@ class _Append(_MergeAppendFiles):
         merged: list[ManifestFile] = []
         for tier in sorted(tiers):
             if tier:
-                self._min_count_to_merge = min(self._min_count_to_merge, 10)
+                patches.replace(self, "_min_count_to_merge", min(patches.original(self, "_min_count_to_merge"), 10))
             merged += super()._process_manifests(tiers[tier])
         return merged + [each for each in manifests if each.partition_spec_id != current]
 
 
+@patches.overriding
 class _Overwrite(_OverwriteFiles, _Append):  # pyright: ignore[reportGeneralTypeIssues]
     """pyiceberg merges manifests only on appends, and every commit of a keyed sink may be an overwrite."""
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-from typing import Any, cast
+from typing import Any
 
 from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.catalog.rest.auth import AuthManager
 
-from ratchet.destinations.iceberg.catalog import opened
+from ratchet.destinations.iceberg.catalog import auth_manager, opened
 
 
 class CatalogLogin(AuthManager):
@@ -16,7 +16,7 @@ class CatalogLogin(AuthManager):
 
     def __init__(self, catalog: RestCatalog):
         self._name, self._properties = catalog.name, json.dumps(catalog.properties)
-        self._manager = catalog._auth_manager
+        self._manager: AuthManager | None = auth_manager(catalog)
 
     def __getstate__(self) -> dict[str, Any]:
         return {**vars(self), "_manager": None}
@@ -24,5 +24,5 @@ class CatalogLogin(AuthManager):
     def auth_header(self) -> str | None:
         if self._manager is None:
             with opened(self._name, self._properties, f"catalog {self._name!r}") as catalog:
-                self._manager = cast(RestCatalog, catalog)._auth_manager
-        return self._manager and self._manager.auth_header()
+                self._manager = auth_manager(catalog)
+        return self._manager.auth_header()

@@ -21,6 +21,7 @@ from pyspark import cloudpickle
 from pyspark.serializers import CloudPickleSerializer
 from pyspark.sql import SparkSession
 
+from ratchet import patches
 from ratchet.spark.shipping.importer import label_of
 from ratchet.spark.shipping.snapshot import Package, digests, modules_for, packages_of
 from ratchet.spark.version_check import library_check
@@ -77,9 +78,10 @@ def _hook_classic(wrap: Wrap) -> Callable[[], None]:
             return wrap(cast(Any, super()).dumps(obj))
 
     # The module uses this name only for functions, and another one for rows.
-    module: Any = importlib.import_module("pyspark.core.rdd")
-    previous, module.CloudPickleSerializer = module.CloudPickleSerializer, Serializer
-    return lambda: setattr(module, "CloudPickleSerializer", previous)
+    module = importlib.import_module("pyspark.core.rdd")
+    previous = patches.original(module, "CloudPickleSerializer")
+    patches.replace(module, "CloudPickleSerializer", Serializer)
+    return lambda: patches.replace(module, "CloudPickleSerializer", previous)
 
 
 def wrapper(packages: Sequence[Package], *, preview: bool) -> Wrap:
@@ -114,11 +116,13 @@ class _Call:
 
 @cache
 def _hook_connect() -> None:
-    from pyspark.sql.connect.expressions import PythonUDF
-    from pyspark.sql.connect.plan import PythonDataSource, PythonUDTF
+    from pyspark.sql.connect import expressions, plan
 
-    for kind in (PythonUDF, PythonUDTF, PythonDataSource):
-        cast(Any, kind).to_plan = _wrapping(kind.to_plan)
+    classes = (expressions, "PythonUDF"), (plan, "PythonUDTF"), (plan, "PythonDataSource")
+    # Find all targets first, so that a retry after a failure wraps none of them twice.
+    kinds = [patches.original(module, name) for module, name in classes]
+    for kind, to_plan in [(kind, patches.original(kind, "to_plan")) for kind in kinds]:
+        patches.replace(kind, "to_plan", _wrapping(to_plan))
 
 
 def _wrapping(original: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
