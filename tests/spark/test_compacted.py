@@ -12,11 +12,17 @@ from ratchet.errors import CompactedTopic, NotRevisable, RecordsLost, SettingsEr
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import accept_loss
 from ratchet.operate.outcome import lines_of
+from ratchet.operate.runs.outcome import transform_warnings
 from ratchet.operate.verify import recompute, verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.votes import cast_vote, take_try
+from ratchet.spark import worker_lane
+from ratchet.spark.slice import NOTHING
 from ratchet.spark.slice import recompute as again
+from ratchet.spark.tally import Tally
+from tests.kafka.test_empty_fetches import silence
+from tests.source.topics import producer
 
 from .compaction import DAY, Compacted, clean_often, keep_tombstones
 
@@ -193,3 +199,28 @@ def test_the_spec_and_the_broker_must_say_the_same_of_compaction(rig):
     rig.kafka = {**rig.kafka, "client.dns.lookup": "resolve_canonical_bootstrap_servers_only"}
     with pytest.raises(SettingsError, match="is compacted, but this connection requires Spark's Kafka source"):
         rig.run(topic.spec, work)
+
+
+@pytest.mark.slow
+def test_unproven_skip_is_recorded(rig, monkeypatch):
+    topic, writer, run = Compacted(rig), producer(rig.kafka), worker_lane.run
+    # Timestamps that decrease keep the broker's time index from showing the later records.
+    for offset in range(3):
+        writer.produce(topic.name, b'{"v": "x"}', key=str(offset), timestamp=9000 - offset)
+        assert writer.flush(30) == 0
+    spec = topic.spec.model_copy(update={"slice_records": 1})
+    first, second, third = rig.begin(spec, "first")
+
+    def run_silenced(source, task):
+        """Read in this process, where the broker's responses can be replaced."""
+        with monkeypatch.context() as patch:
+            silence(patch)
+            tally = task.intake.tally(iter(source.toArrow().to_batches()))
+        return {name: NOTHING for name in ("last", "dead_letters")}, Tally.sum([tally.to_json()])
+
+    for work in (first, second, third):
+        monkeypatch.setattr(worker_lane, "run", run_silenced if work is second else run)
+        cast_vote(rig.ledger, spec, work.token, rig.run(spec, work))
+    with rig.ledger.snapshot() as conn:
+        (warning,) = transform_warnings(conn, "p", 1, 0)
+    assert f"Skipped {topic.name}-0[1,2)" in warning

@@ -112,6 +112,11 @@ class Connection:
             raise ConnectionLost("it is gone now")
         return None if self.brokers.misbehave() else self.brokers.start
 
+    def newest_record(self, topic: str, partition: int) -> int | None:
+        if self.brokers.misbehave():
+            raise ConnectionLost("it is gone now")
+        return self.brokers.logs[partition][-1].end - 1
+
     def fetched(self) -> FetchResult:
         brokers = self.brokers
         brokers.fetches += 1
@@ -361,6 +366,28 @@ def test_of_a_compacted_log_a_range_ends_where_it_has_nothing_more_that_is_decid
     reading = reading_of(brokers, [OffsetRange("t", 0, 0, 6), OffsetRange("t", 0, 7, 9)], COMPACTED)
     assert [row[1] for row in rows(reading)] == [0, 1, 2, 3]
     assert reading.reached["t", 0] == 9 and 20 <= brokers.now < 23
+    assert reading.skipped == [OffsetRange("t", 0, 4, 6), OffsetRange("t", 0, 7, 9)]
+
+
+def test_failed_lookup_does_not_confirm_the_end_of_a_log(reading_of, monkeypatch):
+    def refuse(*_):
+        raise ConnectionLost("no leader")
+
+    monkeypatch.setattr(Connection, "newest_record", refuse)
+    with pytest.raises((BrokerUnreachable, IncompleteRead)):
+        rows(reading_of(Brokers(plain(4), stable=9), [OffsetRange("t", 0, 0, 9)], COMPACTED))
+
+
+def test_record_that_arrives_during_the_confirmation_proves_the_gap(reading_of, monkeypatch):
+    brokers = Brokers(plain(4), stable=9)
+
+    def append(*_):
+        brokers.logs[0].append(Batch(9, [Record(0, b"9")]))
+        return 9
+
+    monkeypatch.setattr(Connection, "newest_record", append)
+    reading = reading_of(brokers, [OffsetRange("t", 0, 0, 9)], COMPACTED)
+    assert (len(rows(reading)), reading.reached["t", 0], reading.skipped) == (4, 9, [])
 
 
 @pytest.mark.parametrize("outages", [3, 1000])

@@ -49,7 +49,8 @@ MAX_RESPONSE_BYTES = 2**30
 _SEND_BYTES = 64 << 10
 """The socket's timeout covers a whole call, so a large request is sent in pieces of this size."""
 _TOPIC_IDS_SINCE = 13
-_EARLIEST = -2
+_EARLIEST, _MAX_TIMESTAMP = -2, -3
+_MAX_TIMESTAMP_SINCE = 7
 _READ_COMMITTED = 1
 _NO_TOPIC_ID = UUID(int=0)
 
@@ -182,8 +183,21 @@ class Connection:
 
     def log_start(self, topic: str, partition: int) -> int | None:
         """Return the log start offset, or None if the broker reports an error."""
+        result = self._list_offset(topic, partition, _EARLIEST)
+        return None if result.error_code else result.offset
+
+    def newest_record(self, topic: str, partition: int) -> int | None:
+        """Return the offset of the record with the highest timestamp, or None if the broker names none."""
+        if self._version(ListOffsetsRequest) < _MAX_TIMESTAMP_SINCE:
+            return None
+        result = self._list_offset(topic, partition, _MAX_TIMESTAMP)
+        if result.error_code:
+            raise ConnectionLost(f"{self.address} rejected the request: {error_name(result.error_code)}")
+        return result.offset if result.timestamp >= 0 else None
+
+    def _list_offset(self, topic: str, partition: int, timestamp: int) -> Any:
         requested = ListOffsetsRequest.ListOffsetsTopic.ListOffsetsPartition(
-            partition_index=partition, current_leader_epoch=-1, timestamp=_EARLIEST
+            partition_index=partition, current_leader_epoch=-1, timestamp=timestamp
         )
         request = ListOffsetsRequest(
             replica_id=-1,
@@ -192,7 +206,7 @@ class Connection:
         )
         response: Any = self._ask(request, ListOffsetsRequest, ListOffsetsResponse)
         (result,) = response.topics[0].partitions
-        return None if result.error_code else result.offset
+        return result
 
     def fetch(self, wanted: Sequence[FetchTarget], size: int) -> None:
         """Send a fetch for at most `size` bytes in total. The first batch is returned even if it is larger."""

@@ -176,6 +176,7 @@ class Intake:
                 yield batch
         finally:
             reader.close()
+        tally.skipped += map(str, reader.skipped)
         for r in ranges:
             position = reader.reached.get(r.place, r.from_offset)
             if position < r.until_offset:

@@ -137,7 +137,7 @@ def run_slice(
         sightings=tally.stored_sightings if with_sightings(spec) else (),
         kept=tally.kept if work.keeps else None,
         schemas=tally.schemas,
-        warnings=warnings,
+        warnings=(*tally.warnings, *warnings),
     )
 
 

@@ -128,11 +128,11 @@ def describe_commit(ledger: Ledger, spec: Pipeline, row: Transaction) -> list[st
 
 
 def transform_warnings(conn: Connection, pipeline: str, txid: int, revision: int) -> list[str]:
-    """Return the warnings of a transaction's latest vote. All of its slices run the same code."""
+    """Return the distinct warnings of the votes in a transaction's latest epoch."""
     c = events.c
-    votes = select(c.detail).where(c.pipeline == pipeline, c.txid == txid, c.revision == revision, c.move == "vote")
-    detail = conn.scalar(votes.order_by(c.seq.desc()).limit(1))
-    return detail.get("warnings", []) if detail else []
+    is_vote = c.pipeline == pipeline, c.txid == txid, c.revision == revision, c.move == "vote"
+    votes = conn.execute(select(c.epoch, c.detail["warnings"]).where(*is_vote).order_by(c.seq)).all()
+    return list(dict.fromkeys(each for epoch, warnings in votes if epoch == votes[-1].epoch for each in warnings or ()))
 
 
 def describe_failure(ledger: Ledger, row: Transaction, reason: str) -> list[str]:

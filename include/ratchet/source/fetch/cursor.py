@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ratchet.errors import RecordsLost
 from ratchet.ledger.work import OffsetRange
@@ -25,6 +25,8 @@ class EmptyFetches:
     """The last stable offset in the first response."""
     confirmations: int = 0
     """How many of the fetches asked for this partition alone."""
+    withheld: int | None = None
+    """The offset of a record that the broker has named, and that the next fetch must therefore find."""
 
 
 @dataclass
@@ -71,15 +73,15 @@ class Cursor:
         """
         return log_start <= self.position and self.ranges[0].until_offset <= last_stable
 
-    def skip(self, last_stable: int) -> int:
-        """Complete the current range and all others up to `last_stable`; return the end of the last one."""
-        until = self.ranges.popleft().until_offset
+    def skip(self, last_stable: int) -> list[OffsetRange]:
+        """Complete the current range and all others up to `last_stable`, and return their unread parts."""
+        skipped = [replace(self.ranges.popleft(), from_offset=self.position)]
         while self.ranges and self.ranges[0].until_offset <= last_stable:
-            until = self.ranges.popleft().until_offset
+            skipped.append(self.ranges.popleft())
         self.stalled = self.empty = None
         self.recoveries = 0
-        self.position = self.ranges[0].from_offset if self.ranges else until
-        return until
+        self.position = self.ranges[0].from_offset if self.ranges else skipped[-1].until_offset
+        return skipped
 
     def lost(self, start: int) -> RecordsLost:
         """Return the error for records deleted between the position and the log start offset."""

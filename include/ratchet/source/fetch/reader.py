@@ -133,6 +133,8 @@ class ColumnarReading:
         self.records = 0
         self.reached: dict[Partition, int] = {}
         self.leader_epochs: dict[Partition, int] = {}
+        self.skipped: list[OffsetRange] = []
+        """The offsets at the end of a compacted log that count as removed, although no later batch proves it."""
         self._origins, self._fetch_bytes = origins, fetch_bytes
         self._cursors = cursors_of(ranges, fetch_bytes)
         self._topic_ids: dict[str, Any] = {}
@@ -370,7 +372,7 @@ class ColumnarReading:
                 # Other partitions may have filled the response.
                 continue
             elif self._is_compacted(cursor) and cursor.is_empty(part.log_start, part.last_stable):
-                self._note_empty(cursor, part, confirms=len(cursors) == 1 and not response.throttled)
+                self._note_empty(connection, cursor, part, confirms=len(cursors) == 1 and not response.throttled)
             else:
                 self._stall(
                     cursor,
@@ -381,7 +383,7 @@ class ColumnarReading:
                 )
         return pieces
 
-    def _note_empty(self, cursor: Cursor, part: Fetched, *, confirms: bool) -> None:
+    def _note_empty(self, connection: Connection, cursor: Cursor, part: Fetched, *, confirms: bool) -> None:
         """Skip the end of a compacted log once it has stayed empty.
 
         A broker normally proves a gap by returning the next batch. A gap at the end of the log has no such proof, and
@@ -395,7 +397,28 @@ class ColumnarReading:
         if confirms:
             empty.confirmations += 1
             if empty.confirmations >= EMPTY_FETCHES and self._clock() - empty.since >= EMPTY_SECONDS:
-                self.reached[cursor.partition] = cursor.skip(empty.last_stable)
+                self._skip_end(connection, cursor, empty)
+
+    def _skip_end(self, connection: Connection, cursor: Cursor, empty: EmptyFetches) -> None:
+        """Skip the offsets that fetches find empty, unless the broker's time index has a record there or later."""
+        if empty.withheld is not None:
+            raise IncompleteRead(
+                f"{cursor.ranges[0]} could only be read up to offset {cursor.position}: the broker has a record at "
+                f"offset {empty.withheld}, but has returned nothing for {EMPTY_SECONDS} s. Check the log of the broker "
+                f"at {connection.address}; the slice can be retried."
+            )
+        try:
+            newest = connection.newest_record(*cursor.partition)
+        except ConnectionLost as error:
+            connection.close()
+            self._stall(cursor, BrokerUnreachable(f"the end of {cursor.ranges[0]} could not be confirmed: {error}"))
+            return
+        if newest is not None and newest >= cursor.position:
+            # It may have arrived since the last fetch.
+            empty.withheld = newest
+            return
+        self.skipped += cursor.skip(empty.last_stable)
+        self.reached[cursor.partition] = self.skipped[-1].until_offset
 
     def _move_to_back(self, cursor: Cursor) -> None:
         self._cursors.remove(cursor)
