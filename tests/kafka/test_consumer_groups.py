@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from functools import partial
 from uuid import uuid4
 
+import confluent_kafka
 import pytest
 from kafka import TopicPartition
 
@@ -19,6 +20,7 @@ from ratchet.operate.doctor.topics import _begin
 from ratchet.operate.migrate import migrate
 from ratchet.operate.next_plan import upcoming
 from ratchet.source.kafka import Kafka
+from tests.source.topics import producer
 from tests.unit.test_docs import ROOT
 from tests.until import until
 
@@ -200,4 +202,56 @@ def test_missing_privilege_is_named(bobs):
 @pytest.mark.all
 def test_saved_starts_need_no_privilege(bobs):
     with Kafka(bobs) as client:
-        assert client._group_metadata("old") == {}
+        assert client._group_metadata("old") == ({}, "the Kafka user lacks DESCRIBE on consumer group old")
+
+
+def test_open_transaction_delays_the_takeover(driven, make_topic, group):
+    topic = make_topic()
+    send(driven.properties, topic, 6)
+    driven.client.mirror(group.name, {(topic, 0): 1})
+    job = producer(driven.properties, **{"transactional.id": group.name})
+    consumer = confluent_kafka.Consumer({**driven.properties, "group.id": group.name})
+    job.init_transactions(60)
+    job.begin_transaction()
+    job.send_offsets_to_transaction([confluent_kafka.TopicPartition(topic, 0, 4)], consumer.consumer_group_metadata())
+    consumer.close()
+    with pytest.raises(SpecError, match=rf"open Kafka transaction \({topic}-0\)"):
+        plan(driven, single(topic, group))
+    job.commit_transaction(60)
+    until("the transaction has ended", lambda: not driven.client._group(group.name).pending)
+    assert plan(driven, single(topic, group)) == [(topic, 0, 4), (topic, 0, 5)]
+
+
+@pytest.mark.parametrize("added_later", [False, True])
+def test_doctor_finds_a_group_that_went_on(driven, make_topic, group, added_later):
+    other, topic = make_topic(), make_topic()
+    for each in (other, topic):
+        send(driven.properties, each, 5)
+    spec = routed({other: "earliest", topic: group}) if added_later else single(topic, group)
+    if added_later:
+        plan(driven, routed({other: "earliest"}))
+
+    def findings():
+        return [each.what for each in _begin(driven.properties, driven.ledger, spec) if each.severity != "ok"]
+
+    driven.client.mirror(group.name, {(topic, 0): 1, (other, 0): 3})
+    plan(driven, spec)
+    assert findings() == []
+    driven.client.mirror(group.name, {(topic, 0): 4})
+    (finding,) = findings()
+    assert finding.endswith(f"both process {topic}-0[1,4)")
+    driven.client.admin.delete_groups([group.name])
+    assert findings() == []
+
+
+def test_deleted_marker_is_not_called_a_record(driven, make_topic, group):
+    topic, writer = make_topic(), producer(driven.properties, **{"transactional.id": group.name})
+    writer.init_transactions(60)
+    writer.begin_transaction()
+    writer.produce(topic, b'{"a": 1}')
+    writer.commit_transaction(60)
+    until("the marker is written", lambda: driven.client.offsets(topic).stable == {0: 2})
+    driven.client.mirror(group.name, {(topic, 0): 1})
+    driven.client.admin.delete_records({TopicPartition(topic, 0): 2})
+    with pytest.raises(SpecError, match=r"\[1,2\).*only transaction markers.*begin=\{0: 2\}"):
+        plan(driven, single(topic, group))

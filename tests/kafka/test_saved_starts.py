@@ -4,16 +4,17 @@ from functools import partial
 from uuid import uuid4
 
 import pytest
-from kafka import TopicPartition
+from kafka import KafkaAdminClient, TopicPartition
 from kafka.admin import NewPartitions
+from kafka.errors import CoordinatorNotAvailableError, GroupAuthorizationFailedError
 from sqlalchemy import select, update
-from structlog.testing import capture_logs
 
 from ratchet import Append, Pipeline, Topic
 from ratchet.dev.stack import Stack
-from ratchet.errors import RecordsLost
+from ratchet.errors import BrokerUnreachable, RecordsLost
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import identity
+from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import accept_loss
 from ratchet.operate.deletion.drop import drop
@@ -22,6 +23,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.operate.next_plan import upcoming
 from ratchet.operate.upkeep import mirror
 from ratchet.protocol.begin import begin
+from ratchet.protocol.offsets.start import read_start
 from ratchet.source.kafka import Kafka
 from ratchet.testing.sandbox import _database
 from tests.ledger.staging import always_active
@@ -62,8 +64,21 @@ def joining(topics):
     return Pipeline(name="p", source=source, sinks=[Append("t", columns="a bigint")])
 
 
+def fail_group_lookups(monkeypatch, error):
+    def fail(*_):
+        raise error
+
+    monkeypatch.setattr(KafkaAdminClient, "list_group_offsets", fail)
+    monkeypatch.setattr("ratchet.source.client.TAKEOVER_SECONDS", 0)
+
+
+def stored_start(ledger):
+    with ledger.snapshot() as conn:
+        return str(read_start(conn, read_line(conn, "p")))
+
+
 @pytest.mark.parametrize("case", ["begin", "route", "join", "added route"])
-def test_restore_skips_nothing(driven, backup, make_topic, case):
+def test_restore_skips_nothing(driven, backup, make_topic, monkeypatch, case):
     other, topic = make_topic(), make_topic()
     routes = routed({other: "earliest", topic: "latest"})
     earlier, spec = {
@@ -88,7 +103,26 @@ def test_restore_skips_nothing(driven, backup, make_topic, case):
     if not earlier:
         preview = upcoming(backup.ledger, spec, partial(backup.client.offsets, spec.source))
         assert "saved it in consumer group ratchet-p" in preview.begins
+    with monkeypatch.context() as patch, pytest.raises(BrokerUnreachable, match="ratchet-p .* could not be read"):
+        fail_group_lookups(patch, CoordinatorNotAvailableError())
+        plan(backup, spec)
     assert plan(backup, spec) == [(topic, 0, 2), (topic, 0, 3), (topic, 0, 4), (topic, 1, 0)]
+
+
+def test_denied_lookup_is_recorded(driven, make_topic, monkeypatch):
+    fail_group_lookups(monkeypatch, GroupAuthorizationFailedError())
+    spec = single(make_topic(), "latest")
+    migrate(driven.ledger.url, [spec])
+    begin(driven.ledger, spec, Run("p", "first"), partial(driven.client.offsets, spec.source), always_active)
+    assert "lacks DESCRIBE on consumer group ratchet-p" in stored_start(driven.ledger)
+
+
+def test_join_at_earliest_needs_no_lookup(driven, make_topic, monkeypatch):
+    first, second = make_topic(), make_topic()
+    start(driven, single([first], "latest"))
+    send(driven.properties, second, 1)
+    fail_group_lookups(monkeypatch, CoordinatorNotAvailableError())
+    assert plan(driven, single([first, second], "latest")) == [(second, 0, 0)]
 
 
 @pytest.mark.parametrize("joins", [False, True])
@@ -142,8 +176,7 @@ def test_latest_needs_no_group_coordinator(tmp_path, ledger_url, monkeypatch):
         client.admin.create_topics({"t": {"num_partitions": 1, "replication_factor": 1}}, wait_for_metadata=True)
         send(stack.kafka, "t", 2)
         monkeypatch.setattr("ratchet.source.client.TAKEOVER_SECONDS", 1)
-        with capture_logs() as logs:
-            begin(ledger, spec, Run("p", "first"), partial(client.offsets, spec.source), always_active)
-        assert any("ratchet-p could not be read" in each["event"] for each in logs)
+        skipped = begin(ledger, spec, Run("p", "first"), partial(client.offsets, spec.source), always_active)
+        assert all("has no consumer groups" in each for each in (skipped.message, stored_start(ledger)))
         send(stack.kafka, "t", 1)
         assert plan(Driven(ledger, client, stack.kafka), spec) == [("t", 0, 2)]

@@ -32,9 +32,9 @@ from ratchet.errors import (
 )
 from ratchet.ledger.topics import Topics, titled
 from ratchet.ledger.work import OffsetRange
-from ratchet.logs import get_logger
 from ratchet.source.client import TIMEOUT_MS
 from ratchet.source.fetch.reader import ColumnarSource
+from ratchet.source.groups import has_no_groups, stable_offsets
 from ratchet.source.interval import IntervalEnd, Stamps, interval_ends, millis, stamps_of
 from ratchet.source.lineage import EpochEnd, Lineage, LogComparison, compare_partitions
 from ratchet.source.metadata import MetadataClient, Subscription, describe_privilege
@@ -139,8 +139,9 @@ class Kafka(MetadataClient):
         found = self._with_retries(look, right)
         own = next((each.group for _, each in known.lookups if isinstance(each, GroupMetadata)), None)
         if own and set(found.topics.ids) - set(known.topics.names):
-            metadata, place = self._group_metadata(own), found.topics.place
-            found = replace(found, group_metadata={p: metadata[place(p)] for p in found.stable if place(p) in metadata})
+            (metadata, error), place = self._group_metadata(own), found.topics.place
+            saved = {p: metadata[place(p)] for p in found.stable if place(p) in metadata}
+            found = replace(found, group_metadata=saved, group_error=error)
         return found if before is None else self._wanted(found, before)
 
     def offsets_at(self, offsets: TopicOffsets, partitions: list[int], at: datetime) -> dict[int, int]:
@@ -277,28 +278,28 @@ class Kafka(MetadataClient):
         try:
             # Unlike DescribeGroups, ListGroups covers both of Kafka's rebalance protocols.
             states = {each["group_state"] for each in self._open().list_groups() if each["group_id"] == name}
-            fetched = self._open().list_group_offsets({name: None})[name]
+            committed, pending = stable_offsets(self._open(), name)
         except client_errors.AuthorizationError as error:
             raise self._not_granted(f"DESCRIBE on consumer group {name!r}", type(error).__name__) from error
-        committed = {(tp.topic, tp.partition): each.offset for tp, each in fetched.items() if each.offset >= 0}
         if committed and not states:
             raise client_errors.CoordinatorNotAvailableError(f"no broker lists consumer group {name!r}")
-        return GroupOffsets(name, bool(states - {"Empty", "Dead"}), committed)
+        return GroupOffsets(name, bool(states - {"Empty", "Dead"}), committed, pending)
 
-    def _group_metadata(self, name: str) -> dict[Place, str]:
-        """Fetch the metadata of a group's offsets if possible. Runs must also work without consumer groups."""
+    def _group_metadata(self, name: str) -> tuple[dict[Place, str], str]:
+        """Return the metadata of a group's offsets, or why there is none. Runs must work without consumer groups."""
         try:
             fetched = self._with_retries(lambda: self._open().list_group_offsets({name: None})[name])
         except NotGranted:
-            # Maintenance cannot have saved anything either.
-            return {}
+            return {}, f"the Kafka user lacks DESCRIBE on consumer group {name}"
         except BrokerUnreachable as error:
-            get_logger().warning(
-                f'Consumer group {name} could not be read ({error.__cause__}), so "latest" is the current end of the '
-                "topic. If the ledger was restored, that skips the records since the original start."
-            )
-            return {}
-        return {(tp.topic, tp.partition): each.metadata or "" for tp, each in fetched.items() if each.offset >= 0}
+            if self._with_retries(lambda: has_no_groups(self._open())):
+                return {}, "the Kafka cluster has no consumer groups"
+            raise BrokerUnreachable(
+                f"Consumer group {name} at {self.servers} could not be read ({error.__cause__}), so nothing was "
+                'planned: it may have the offsets at which "latest" started before the ledger was restored. Retry when '
+                'its coordinator is available, or replace "latest" in the spec.'
+            ) from error
+        return {(tp.topic, tp.partition): each.metadata or "" for tp, each in fetched.items() if each.offset >= 0}, ""
 
     def _count(self, r: OffsetRange) -> int:
         return sum(map(len, self._committed(r)))

@@ -36,11 +36,15 @@ class OpenTransaction:
 
 @dataclass(frozen=True)
 class GroupOffsets:
-    """A consumer group's committed offsets by (topic, partition), and whether it has members."""
+    """A consumer group's committed offsets by (topic, partition), and whether it has members.
+
+    The partitions in `pending` have an offset in an open Kafka transaction, and none in `committed`.
+    """
 
     name: str
     is_active: bool
     committed: Mapping[tuple[str, int], int]
+    pending: frozenset[tuple[str, int]] = frozenset()
 
 
 @dataclass(frozen=True)
@@ -85,7 +89,8 @@ class TopicOffsets:
 
     If a data interval was given, `wanted` is its end offset and `ahead` has the future-dated records before that. If a
     timestamp was given, `since` is the first offset at or after it, or the end of the log if there is none.
-    `times`, `groups` and `group_metadata` have the results of `KnownLogs.lookups`.
+    `times`, `groups` and `group_metadata` have the results of `KnownLogs.lookups`. `group_error` says why the metadata
+    is unavailable, if retrying cannot help.
 
     `kept_tombstones` is the tombstone retention, or None if the topics are not compacted.
 
@@ -107,6 +112,7 @@ class TopicOffsets:
     times: Mapping[datetime, Mapping[int, int]] = field(default_factory=dict[datetime, Mapping[int, int]])
     groups: Mapping[str, GroupOffsets] = field(default_factory=dict[str, GroupOffsets])
     group_metadata: Mapping[int, str] = field(default_factory=dict[int, str])
+    group_error: str = ""
 
     @property
     def title(self) -> str:
@@ -141,6 +147,7 @@ class TopicOffsets:
             {time: only(offsets) for time, offsets in self.times.items()},
             self.groups,
             only(self.group_metadata),
+            self.group_error,
         )
 
     def same(self, partition: int, until: int) -> int:

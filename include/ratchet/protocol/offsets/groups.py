@@ -28,27 +28,35 @@ def group_starts(pipeline: str, topic: Topic, group: GroupOffsets, offsets: Topi
             "Stop its consumers, and run the pipeline again once they have left the group. A paused Kafka Connect "
             "connector remains a member, so stop or delete it",
         )
+    ends, place = {**offsets.stable, **offsets.end}, offsets.topics.place
+    if pending := [offsets.topics.said(p) for p in ends if place(p) in group.pending]:
+        raise refusal(
+            f"has offsets in an open Kafka transaction ({listed(pending)}), so they can still change",
+            "Stop the job that commits them, and run the pipeline again once its transaction has ended",
+        )
     if not group.committed:
         raise refusal(
             "does not exist or has no committed offsets",
             "Check its name with `kafka-consumer-groups.sh --list`. If its offsets have expired "
             "(offsets.retention.minutes, 7 days by default), set begin to offsets or a time",
         )
-    ends, place = {**offsets.stable, **offsets.end}, offsets.topics.place
     # Consumers may commit nothing for a partition that has never had a record.
     starts = {p: group.committed.get(place(p), 0) for p, end in ends.items() if place(p) in group.committed or not end}
     if beyond := [f"{offsets.topics.said(p)} at {at}" for p, at in starts.items() if at > ends[p]]:
         raise refusal(
-            f"is beyond the end of the log ({_listed(beyond)})",
+            f"is beyond the end of the log ({listed(beyond)})",
             "The topic may have been truncated or recreated, so set begin to offsets or a time",
         )
     problems: list[str] = []
     if missing := [offsets.topics.said(p) for p in ends if p not in starts]:
-        problems.append(f"has no committed offset for {_listed(missing)}, which it never read or whose offset expired")
+        problems.append(f"has no committed offset for {listed(missing)}, which it never read or whose offset expired")
     if lost := [
         str(offsets.range(p, at, offsets.beginning[p])) for p, at in starts.items() if at < offsets.beginning[p]
     ]:
-        problems.append(f"had not read {_listed(lost)} when retention deleted them")
+        problems.append(
+            f"had not read {listed(lost)} when retention deleted them (with a transactional producer, they may have "
+            "held only transaction markers and aborted records)"
+        )
     if problems:
         nearest = offsets.topics.by_topic({p: max(starts.get(p, 0), offsets.beginning[p]) for p in ends})
         raise refusal(
@@ -59,5 +67,5 @@ def group_starts(pipeline: str, topic: Topic, group: GroupOffsets, offsets: Topi
     return starts
 
 
-def _listed(items: Sequence[str]) -> str:
+def listed(items: Sequence[str]) -> str:
     return ", ".join(items[:_LISTED]) + (f" and {len(items) - _LISTED} more" if len(items) > _LISTED else "")

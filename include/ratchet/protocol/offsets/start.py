@@ -41,10 +41,14 @@ class StartingOffsets:
     """The rule of each route's topic, including absent ones, unless one rule also covers routes added later."""
     saved_in: str = ""
     """The consumer group whose saved offsets replaced `"latest"`, if any."""
+    unchecked: str = ""
+    """Why `"latest"` was applied without looking for saved offsets, if it was."""
 
     @property
     def origin(self) -> str:
         """A suffix for messages that name the rule."""
+        if self.unchecked:
+            return f" without checking for a start from before a restore, because {self.unchecked}"
         return self.saved_in and f" as an earlier start saved it in consumer group {self.saved_in}"
 
     def rule_of(self, topic: str) -> str | None:
@@ -64,12 +68,13 @@ class StartingOffsets:
     def read(cls, topics: Topics, stored: Mapping[str, Any]) -> StartingOffsets:
         """Parse the form that the ledger stores."""
         starts, logs = _from_json(stored["starts"]), _from_json(stored["logs"])
-        return cls(topics, stored["rule"], starts, logs, stored.get("routes", {}), stored.get("saved_in", ""))
+        origin = stored.get("saved_in", ""), stored.get("unchecked", "")
+        return cls(topics, stored["rule"], starts, logs, stored.get("routes", {}), *origin)
 
     @property
     def stored(self) -> dict[str, Any]:
         """The form that the ledger and the history store."""
-        optional = {name: value for name, value in (("routes", self.routes), ("saved_in", self.saved_in)) if value}
+        optional = {name: value for name in ("routes", "saved_in", "unchecked") if (value := getattr(self, name))}
         return {"rule": self.rule, "starts": _to_json(self.starts), "logs": _to_json(self.logs), **optional}
 
 
@@ -82,6 +87,8 @@ def with_saved_starts(
     conn: Connection, spec: Pipeline, start: StartingOffsets, offsets: TopicOffsets
 ) -> StartingOffsets:
     """Replace `"latest"` with the offsets that it gave before the ledger was restored."""
+    if offsets.group_error and any(start.rule_of(start.topics.name(p)) == "latest" for p in start.starts):
+        return replace(start, unchecked=offsets.group_error)
     saved = saved_starts.decode(conn, spec.name, offsets)
     if saved and not start.routes and spec.source.join == "earliest":
         # The other topics have appeared since the first run.
@@ -136,8 +143,15 @@ def times(spec: Pipeline) -> tuple[datetime, ...]:
 
 def lookups(spec: Pipeline, started: Topics) -> StartLookups:
     """Return the groups and the routes' own timestamps to look up for topics that have not started yet."""
-    saved = ((None, GroupMetadata(saved_starts.group_of(spec.name))),) if saved_starts.is_needed(spec) else ()
+    saved = ((None, GroupMetadata(saved_starts.group_of(spec.name))),) if _may_start_at_latest(spec, started) else ()
     return (*saved, *_begin_lookups(spec, started))
+
+
+def _may_start_at_latest(spec: Pipeline, started: Topics) -> bool:
+    if not started:
+        return any(each.source.begin == "latest" for each in spec.routes or [spec])
+    waiting = (route.source for route in spec.routes if route.source.title not in started.names)
+    return spec.source.join == "latest" or any(topic.begin == "latest" for topic in waiting)
 
 
 def _begin_lookups(spec: Pipeline, started: Topics) -> StartLookups:
