@@ -6,12 +6,13 @@ from uuid import uuid4
 import pytest
 from tenacity import Retrying, stop_after_delay, wait_fixed
 
-from ratchet import Append, Json, KafkaTopic, Pipeline, Topic
+from ratchet import Append, Json, KafkaTopic, Pipeline, Topic, Upsert
 from ratchet.errors import SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
 from tests.ledger.staging import Log, start
 from tests.source.topics import limit
+from tests.until import until
 
 from .test_rights import granted
 
@@ -58,3 +59,27 @@ def test_a_missing_connection_does_not_stop_planning(expect):
         raise SettingsError("no such connection")
 
     expect(1, missing)
+
+
+@pytest.mark.parametrize("is_keyed", [False, True])
+def test_transaction_fits_a_low_quota(ledger_url, kafka_properties, is_keyed):
+    to = KafkaTopic("out")
+    sink = (
+        Upsert("rows", key="k bigint not null", columns="a bigint", to=to)
+        if is_keyed
+        else Append("rows", columns="a bigint", to=to)
+    )
+    spec = Pipeline(name="line", source=Topic("t", key="k bigint not null", value=Json("a bigint")), sinks=[sink])
+    migrate(ledger_url, [spec])
+    properties = {**kafka_properties, "client.id": uuid4().hex}
+    limit(properties, properties["client.id"], 100_000, "producer_byte_rate")
+    how = {"record_size": lambda *_: 1_000, "connection_of": lambda _: json.dumps(properties), "dry_run": True}
+    # The DAG of a pipeline with a fixed size passes that size to every run.
+    how |= {"max_records": spec.max_records} if is_keyed else {}
+
+    def seconds_to_deliver():
+        begun = start(ledger, spec, Log(stable={0: 300_000, 1: 200_000}), "a", **how)
+        return sum(map(len, begun.slices)) * 1_000 / 100_000
+
+    with Ledger(ledger_url) as ledger:
+        until("a delivery takes a good part of 15 minutes, but less", lambda: 100 < seconds_to_deliver() < 450, 10)

@@ -195,6 +195,7 @@ def _allocate(
         due.mark_due(conn, line, offsets)
     wanted = offsets.wanted if wants.asks or offsets.wanted else due.limit(spec, line, offsets)
     cap = wants.max_records or (kafka.capacity.max_records(spec) if kafka.capacity else spec.max_records)
+    cap = min(cap, kafka.capacity.deliverable) if kafka.capacity else cap
     planned = plan(course.previous, offsets, cap, course.limit(offsets, wanted))
     if not planned:
         start = start_offsets.of_first(conn, line)

@@ -42,6 +42,8 @@ _MAX_LOG_SHARES = 2
 """A Kafka destination must take a commit within one Kafka transaction, whatever the size of the cluster."""
 _MIN_LOG_QUOTA = 10_000_000
 """The bytes per second at which those shares fit a Kafka transaction, even if the output is 16 times the input."""
+_LOG_MARGIN = 4
+"""Under a lower quota, a transaction is sized so that output of this many times the input can still be delivered."""
 _LIGHT_SHARES = 4
 """The shares per core of a light pipeline, for which the Airflow tasks would cost as much as one share."""
 _COMPILED_FORMATS = ("json", "avro", "protobuf")
@@ -61,16 +63,16 @@ class Capacity:
     record_bytes: int
     is_light: bool = False
     """Whether the pipeline runs no user code, and its commit handles few rows or none."""
-    may_be_throttled: bool = False
-    """Whether a Kafka destination's quota is low or unknown."""
+    deliverable: int = MOST_OFFSETS
+    """A further cap if a Kafka destination's quota is low or unknown. It also applies to a run's own `max_records`."""
 
     @property
     def _shares_per_core(self) -> int:
         return max(1, min(_LIGHT_SHARES, _MAX_SHARES // self.cores)) if self.is_light else 1
 
     def max_records(self, spec: Pipeline) -> int:
-        """Return the cap of a transaction, which is never below the spec's default."""
-        if not spec.adapts_max_records or self.may_be_throttled:
+        """Return the cap of a transaction apart from `deliverable`, which is never below the spec's default."""
+        if not spec.adapts_max_records:
             return spec.max_records
         per_core = min(_RECORDS_PER_CORE, _BYTES_PER_CORE // self.record_bytes)
         writes_log = any(each.is_log for sink in spec.sinks for each in sink.destinations)
@@ -107,12 +109,13 @@ def measure(
     if size is None:
         return None
     capacity = Capacity(min(cores or ASSUMED_CORES, _MAX_CORES), max(size, 1), is_light)
-    if min(sum(map(len, waiting)), capacity.max_records(spec)) <= spec.max_records:
+    # The results of gates and intervals depend on where a transaction ends.
+    if spec.gates or spec.plan == "interval":
         return capacity
-    return replace(capacity, may_be_throttled=_may_be_throttled(spec, connection_of))
+    return _within_quotas(spec, capacity, sum(map(len, waiting)), connection_of)
 
 
-def _may_be_throttled(spec: Pipeline, connection_of: ConnectionOf | None) -> bool:
+def _within_quotas(spec: Pipeline, capacity: Capacity, waiting: int, connection_of: ConnectionOf | None) -> Capacity:
     """Ask before allocating, because a committed transaction that is too large to deliver cannot be divided."""
     for log in (cast(Destination, each) for sink in spec.sinks for each in sink.destinations if each.is_log):
         try:
@@ -120,14 +123,23 @@ def _may_be_throttled(spec: Pipeline, connection_of: ConnectionOf | None) -> boo
         except RatchetError:
             # The delivery reports a wrong connection.
             quota = None
-        if quota is None or quota < _MIN_LOG_QUOTA:
+        if quota is not None and quota >= _MIN_LOG_QUOTA:
+            continue
+        limit = spec.max_records if quota is None else min(spec.max_records, _deliverable(quota, capacity.record_bytes))
+        if limit < min(waiting, capacity.max_records(spec), capacity.deliverable):
+            capacity = replace(capacity, deliverable=limit)
             reason = "could not be read" if quota is None else f"may be as low as {quota:,.0f} bytes per second"
             get_logger().info(
-                f"The transaction is limited to {spec.max_records:,} records, because the producer quota of "
-                f"{log.address} {reason}. Set max_records to choose another size."
+                f"The transaction is limited to {limit:,} records, because the producer quota of {log.address} "
+                f"{reason}. Set max_records to choose another size."
             )
-            return True
-    return False
+    return capacity
+
+
+def _deliverable(quota: float, record_bytes: int) -> int:
+    from ratchet.destinations.kafka.producer import TRANSACTION_SECONDS
+
+    return max(1, int(quota * TRANSACTION_SECONDS) // (_LOG_MARGIN * record_bytes))
 
 
 def _is_light(conn: Connection, spec: Pipeline, last_txid: int) -> bool:
