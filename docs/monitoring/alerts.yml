@@ -86,6 +86,20 @@ groups:
         annotations:
           summary: "{{ $labels.pipeline }}: sinks or destinations have {{ $value }} gaps"
           action: "`ratchet status {{ $labels.pipeline }}` shows how to fill or accept them"
+      - alert: RatchetMirrorDiffers
+        expr: sum by (pipeline) (ratchet_mirror_tables{state=~"differs|may_differ"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.pipeline }}: {{ $value }} mirrored tables differ or may differ from their source"
+          action: "`ratchet status {{ $labels.pipeline }}` names the tables and the steps that repair them"
+      - alert: RatchetMirrorUnchecked
+        expr: ratchet_mirror_tables{state="not_checked"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.pipeline }}: the exporter cannot check {{ $value }} mirrored tables"
+          action: "the exporter's log has the reason; `ratchet status {{ $labels.pipeline }} --all` checks them without a time limit"
       - alert: RatchetPeriodsStalled
         expr: ratchet_periods_overdue_seconds > 1800
         for: 5m

@@ -91,6 +91,8 @@ def test_promtool_finds_nothing_wrong_and_each_rule_fires_by_its_own_measure(tmp
         "RatchetDeadLetters": {"ratchet_recent_dead_letters": 2, "ratchet_recent_records": 100},
         "RatchetReplaysGivenUp": {"ratchet_replays_given_up": 1},
         "RatchetGaps": {"ratchet_gaps": 1},
+        "RatchetMirrorDiffers": {'ratchet_mirror_tables{pipeline="p", state="may_differ"}': 1},
+        "RatchetMirrorUnchecked": {'ratchet_mirror_tables{pipeline="p", state="not_checked"}': 1},
         "RatchetPeriodsStalled": {"ratchet_periods_overdue_seconds": 1900},
         "RatchetUnattended": {"ratchet_since_maintenance_seconds": 700},
         "RatchetServerDown": {"ratchet_up": 0},
@@ -108,7 +110,7 @@ def test_promtool_finds_nothing_wrong_and_each_rule_fires_by_its_own_measure(tmp
     for alert, wrong in [*cases.items(), ("none", None)]:
         seen = {**fine, **(wrong or {})} if wrong != {} else {}
         series = [
-            {"series": f'{name}{{pipeline="p", server="ledger"}}', "values": f"{value}x60"}
+            {"series": name if "{" in name else f'{name}{{pipeline="p", server="ledger"}}', "values": f"{value}x60"}
             for name, value in seen.items()
         ]
         wanted = {"alertname": alert} if alert in cases else {}

@@ -232,6 +232,7 @@ def test_prometheus_is_given_every_measure_under_the_name_that_is_documented(lin
     assert {m.prometheus for m in METRICS.values()} - found.keys() == {
         "ratchet_retention_left_seconds",
         "ratchet_periods_overdue_seconds",
+        "ratchet_mirror_tables",
     }
     assert found["ratchet_head"][0].labels == {"pipeline": line.spec.name}
     assert {s.labels["server"]: s.value for s in found["ratchet_up"]} == {"ledger": 1, "kafka": 1}

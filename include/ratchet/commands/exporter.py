@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ratchet.commands.context import connection_of, kafka_properties, ledger_url, uses_airflow, variables
+from ratchet.commands.retained_offsets import prompt_offsets
 from ratchet.errors import RatchetError, SettingsError
 from ratchet.logs import get_logger
 
@@ -29,11 +30,14 @@ def exporter(
     Also sends metrics and traces over OTLP if OTEL_EXPORTER_OTLP_ENDPOINT is set, and lineage events if OPENLINEAGE_URL
     is set. Lag and lineage need a Kafka connection, such as RATCHET_KAFKA.
     """
+    from ratchet.operate.project.spec_cache import SpecCache
     from ratchet.telemetry.exporter import Exporter, Poller
+    from ratchet.telemetry.mirrors import MirrorMonitor
 
     host, port = _address(listen)
     kafka = kafka_properties() if variables().get("RATCHET_KAFKA") or uses_airflow() else None
-    with Poller(ledger_url(), kafka) as eye, Exporter(eye, every, host, port, DatasetResolver().resolve) as running:
+    poller = Poller(ledger_url(), kafka, MirrorMonitor(SpecCache().current, prompt_offsets))
+    with poller, Exporter(poller, every, host, port, DatasetResolver().resolve) as running:
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: running.stop())
         typer.echo(f"metrics at http://{host}:{running.port}/metrics", err=True)

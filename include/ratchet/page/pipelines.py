@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 from threading import Lock
@@ -14,14 +12,12 @@ from ratchet.airflow.connections import ledger_url
 from ratchet.errors import SpecError
 from ratchet.ledger import iam
 from ratchet.ledger.connection import Ledger
+from ratchet.operate.project.spec_cache import SpecCache
 from ratchet.spec import project
-from ratchet.spec.loading import modules, read_specs
 from ratchet.spec.pipeline import Pipeline
 
 LOCK_SECONDS = 5
 """The lock timeout of queries, because a migration can lock a table for a long time."""
-_SUFFIXES = (".py", ".avsc", ".proto", ".desc", ".binpb")
-_Stamp = tuple[tuple[str, int, int], ...]
 
 
 class Pipelines:
@@ -31,21 +27,13 @@ class Pipelines:
         # Airflow does not put the DAGs folder on the API server's path.
         project.add_to_path(Path(conf.get_mandatory_value("core", "dags_folder")))
         self._lock = Lock()
-        self._specs: Mapping[str, Pipeline] = {}
-        self._stamp: _Stamp | None = None
+        self._specs = SpecCache()
         self._ledgers: dict[tuple[str, bool], Ledger] = {}
 
     def specs(self) -> Mapping[str, Pipeline]:
         """Every spec that can be read, by name."""
         with self._lock:
-            stamp = _stamp()
-            if stamp != self._stamp:
-                # The server outlives a deploy, and Python reads a module once.
-                for module in modules():
-                    sys.modules.pop(module, None)
-                importlib.invalidate_caches()
-                self._specs, self._stamp = read_specs()[0], stamp
-            return self._specs
+            return self._specs.current()
 
     def spec(self, name: str) -> Pipeline:
         """Return a pipeline's spec. Raises SpecError if it is missing or cannot be loaded."""
@@ -70,11 +58,3 @@ class Pipelines:
                 seconds = 0 if waits else LOCK_SECONDS
                 self._ledgers[key] = Ledger(url, "ratchet page", waits=False, lock_seconds=seconds)
             return self._ledgers[key]
-
-
-def _stamp() -> _Stamp:
-    """Return the name, modification time and size of each file in the spec package."""
-    folders = project.folders_of(project.spec_package())
-    files = sorted(file for folder in folders for file in folder.rglob("*") if file.suffix in _SUFFIXES)
-    stats = [(str(file), file.stat()) for file in files]
-    return tuple((name, stat.st_mtime_ns, stat.st_size) for name, stat in stats)

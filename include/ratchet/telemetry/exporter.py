@@ -29,6 +29,7 @@ from ratchet.telemetry import lineage
 from ratchet.telemetry.commits import Commit
 from ratchet.telemetry.following import TRANSIENT_ERRORS, Forwarder
 from ratchet.telemetry.measures import METRICS, READ, SERVER, UP, Point, points
+from ratchet.telemetry.mirrors import MirrorMonitor
 from ratchet.telemetry.traces import spans
 
 
@@ -43,8 +44,8 @@ class PollResult:
 class Poller:
     """Polls the ledger, and Kafka if its properties are given. Use it as a context manager."""
 
-    def __init__(self, ledger_url: str, kafka: dict[str, str] | None):
-        self._url, self._kafka = ledger_url, kafka
+    def __init__(self, ledger_url: str, kafka: dict[str, str] | None, mirrors: MirrorMonitor | None = None):
+        self._url, self._kafka, self._mirrors = ledger_url, kafka, mirrors
         self._ledger: Ledger | None = None
         self._topics: Topics | None = None
         self._stack = ExitStack()
@@ -77,6 +78,8 @@ class Poller:
                 by_pipeline = statuses(conn, known(conn))
             up["ledger"] = True
             samples += points(by_pipeline.values(), ())
+            if self._mirrors is not None:
+                samples += self._mirrors.points(self.ledger)
             if self._kafka is not None:
                 samples += points(
                     (), self._lags([t for s in by_pipeline.values() for t in s.topics], list(by_pipeline))

@@ -94,6 +94,12 @@ UNDECLARED = Metric(
 VANISHED = Metric(
     "ratchet.drift.vanished_fields", "{field}", "Declared fields that no record has in their topic's latest transaction"
 )
+MIRRORS = Metric(
+    "ratchet.mirror.tables",
+    "{table}",
+    "Mirrored tables in this state: `differs`, `may_differ` or `not_checked`; absent without a mirror",
+    (PIPELINE, STATE),
+)
 LAG_RECORDS = Metric("ratchet.lag.records", "{record}", "Kafka offsets that the pipeline has not committed")
 WAITING = Metric("ratchet.lag.waiting", "{record}", "Kafka offsets not yet assigned to a transaction")
 LAG_SECONDS = Metric("ratchet.lag.age", "s", "Age of the oldest uncommitted record; 0 if there is none")
