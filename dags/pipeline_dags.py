@@ -7,6 +7,7 @@ from ratchet.airflow.closing import periods_dag
 from ratchet.airflow.factory import make_dag
 from ratchet.airflow.optimize import optimize_dag
 from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
+from ratchet.operate.project.pipeline_warnings import PipelineWarnings
 from ratchet.spec.loading import load_pipeline, read_specs
 from ratchet.spec.periods import PERIODS_DAG
 
@@ -21,5 +22,6 @@ else:
         globals()[OPTIMIZE_DAG] = optimize_dag()
     if not wanted and any(spec.close for spec in specs):
         globals()[PERIODS_DAG] = periods_dag()
+    warnings = PipelineWarnings(specs)
     for spec in specs:
-        globals()[spec.name] = make_dag(spec)
+        globals()[spec.name] = make_dag(spec, warnings=warnings)

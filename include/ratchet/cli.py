@@ -11,7 +11,7 @@ import json
 import os
 import traceback
 from collections.abc import Callable
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
@@ -105,6 +105,7 @@ def migrate(
     from ratchet.operate.migrate import PartlyMigrated, lines_of
     from ratchet.operate.migrate import migrate as run
     from ratchet.operate.migration.key_inspection import inspect_keys
+    from ratchet.operate.project.pipeline_warnings import PipelineWarnings
     from ratchet.spec.loading import load_pipeline, none_found, read_specs
 
     if names:
@@ -135,6 +136,8 @@ def migrate(
             )
     except PartlyMigrated as error:
         done, refused = error.done, error
+    warnings = PipelineWarnings(None if names else specs)
+    done = replace(done, spec_warnings=tuple((spec.name, each) for spec in specs for each in warnings.of(spec)))
     print_done(done, lines_of(done), as_json)
     # A spec that cannot be read holds up no other pipeline either.
     if faults:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import httpx
 import pytest
 from typer.testing import CliRunner
 
-from ratchet import Append, Json, Pipeline, Topic, cli
+from ratchet import Append, Json, Pipeline, Sql, Topic, cli
 from ratchet.commands import context as command
+from ratchet.commands.doctor import _spark_offsets
 from ratchet.dev.stack import Stack
+from ratchet.operate.doctor import time_zones
 from ratchet.operate.doctor.environment import Api, airflow_checks
 from ratchet.operate.doctor.finding import Finding, Severity, examine
 from tests.answers import answer
@@ -35,6 +38,24 @@ def test_a_server_that_answers_and_one_that_does_not(spark_connect, monkeypatch)
     assert found["ledger"]["severity"] == found["kafka"]["severity"] == "warning"
     found = doctor(monkeypatch, "--seconds", "0.5", RATCHET_SPARK="sc://127.0.0.1:1")
     assert found["spark"]["severity"] == "fault"
+
+
+@pytest.mark.slow
+def test_time_zone_rules_are_compared(spark_connect, monkeypatch):
+    spec = Pipeline(
+        name="line",
+        source=Topic("t", value=Json("a bigint")),
+        transform=Sql(rows="select a from records"),
+        sinks=[Append("rows", columns="a bigint")],
+        timezone="Europe/London",
+    )
+    monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: spec)
+    assert doctor(monkeypatch, RATCHET_SPARK=spark_connect.spark)["time-zone"]["severity"] == "ok"
+    # Rules by which the zone has given up summer time.
+    monkeypatch.setattr(time_zones, "ZoneInfo", lambda _: ZoneInfo("UTC"))
+    finding = doctor(monkeypatch, RATCHET_SPARK=spark_connect.spark)["time-zone"]
+    assert finding["severity"] == "warning" and "UTC+01:00 in Spark and UTC in Python" in finding["what"]
+    assert _spark_offsets(spark_connect.spark, "America/Atlantis", range(3)) is None
 
 
 @pytest.fixture(scope="module")

@@ -15,6 +15,7 @@ from ratchet.airflow.maintenance import maintenance_dag
 from ratchet.airflow.optimize import optimize_dag
 from ratchet.airflow.run import START
 from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
+from ratchet.operate.project.pipeline_warnings import PipelineWarnings
 from ratchet.spec.loading import load_pipeline, modules, read_specs
 from ratchet.spec.periods import PERIODS_DAG
 
@@ -39,6 +40,7 @@ def create_dags() -> dict[str, DAG]:
         return {wanted: make_dag(load_pipeline(wanted))}
     dags = {MAINTENANCE: _maintenance_dag()}
     specs, problems = read_specs()
+    warnings = PipelineWarnings(specs.values())
     for name, spec in specs.items():
         problem = (
             "This DAG id is reserved. Rename the pipeline." if name in (MAINTENANCE, BROKEN_SPECS) else fault(spec)
@@ -46,7 +48,7 @@ def create_dags() -> dict[str, DAG]:
         if problem is None:
             try:
                 # A registered DAG that turns out to be invalid would be an import error of the file.
-                dag = make_dag(spec, auto_register=False)
+                dag = make_dag(spec, auto_register=False, warnings=warnings)
                 dag.validate()
                 dags[name] = dag
             except Exception as error:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import re
+import sys
+from collections.abc import Sequence
 from datetime import timedelta
 from zoneinfo import ZoneInfo
 
 from airflow.sdk import DAG, Asset, CronDataIntervalTimetable, Param, chain
 
-from ratchet.airflow import arguments
+from ratchet.airflow import arguments, note_text
 from ratchet.airflow.begin import BeginOperator
 from ratchet.airflow.commit import CommitOperator
 from ratchet.airflow.process import SLICE_NAME, ProcessOperator
@@ -17,6 +20,7 @@ from ratchet.airflow.run_launcher import BEGIN, PROCESS
 from ratchet.airflow.settle import SettleOperator
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import counted
+from ratchet.operate.project.pipeline_warnings import PipelineWarnings
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.sql import Sql
@@ -27,10 +31,11 @@ PROCESS_POOL = "RATCHET_PROCESS_POOL"
 A pipeline whose spec names a pool for its tasks has that one."""
 
 
-def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
+def make_dag(spec: Pipeline, *, auto_register: bool = True, warnings: PipelineWarnings | None = None) -> DAG:
     """The DAG whose runs are the pipeline's transactions. Nothing is read or connected to here.
 
-    SpecError where what the spec passes to Airflow cannot be imported.
+    SpecError where what the spec passes to Airflow cannot be imported. Without the project's `warnings`, the DAG's
+    documentation has only those that involve no other pipeline.
     """
     of_tasks = arguments.task_arguments(spec)
     with DAG(
@@ -43,7 +48,7 @@ def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
         max_active_runs=spec.max_in_flight + 2,
         params=_params(spec),  # pyright: ignore[reportArgumentType]: an attrs converter makes it ParamsDict
         tags=["ratchet", *spec.tags],
-        doc_md=describe(spec),
+        doc_md=describe(spec, (warnings or PipelineWarnings([spec])).of(spec)),
         default_args=of_tasks,
         auto_register=auto_register,
         **arguments.dag_arguments(spec),
@@ -114,7 +119,7 @@ def _params(spec: Pipeline) -> dict[str, Param]:
 
 def _topics(spec: Pipeline) -> str:
     if spec.source.pattern is not None:
-        return f"Topics whose names match `{spec.source.pattern}`"
+        return f"Topics whose names match {_code(spec.source.pattern)}"
     return f"Topic{'s' if spec.source.is_several else ''} {', '.join(f'`{name}`' for name in spec.source.names)}"
 
 
@@ -124,18 +129,34 @@ def _source(spec: Pipeline) -> str:
         "dead_letter": "A record without a value is a dead letter.",
     }
     return (
-        f"{_topics(spec)} as {spec.source.value.kind}: `{spec.source.value.columns}`"
-        + (f", key `{', '.join(map(str, spec.source.key_columns))}`" if spec.source.key else "")
+        f"{_topics(spec)} as {spec.source.value.kind}: {_code(spec.source.value.columns)}"
+        + (f", key {_code(', '.join(map(str, spec.source.key_columns)))}" if spec.source.key else "")
         + f". {'' if spec.source.value.deletes else tombstones[spec.source.tombstones]}".rstrip()
     )
 
 
-def describe(spec: Pipeline) -> str:
+def _fence(text: str, shortest: int) -> str:
+    """Return a run of backticks that the text cannot close."""
+    return "`" * max([shortest, *(len(run) + 1 for run in re.findall("`+", text))])
+
+
+def _code(text: str) -> str:
+    text, fence = " ".join(text.split()), _fence(text, 1)
+    return f"{fence} {text} {fence}" if "`" in text or not text else f"`{text}`"
+
+
+def _warnings(warnings: Sequence[str]) -> list[str]:
+    summary = note_text.pack(["The spec is valid, but check the following:", *warnings])
+    return ["### Warnings", note_text.render(summary, room=sys.maxsize), ""] if warnings else []
+
+
+def describe(spec: Pipeline, warnings: Sequence[str] = ()) -> str:
     """What the DAG's page says: what is read, what is written, the caps, and what a clear does."""
     lines = [
         *([spec.description, ""] if spec.description else []),
         "Each run is one transaction: it takes a range of offsets, and all its rows become visible at once, in order.",
         "",
+        *_warnings(warnings),
         "### Reads",
         *(f"- {_source(branch)} {_transform(branch)[0]}" if spec.routes else _source(spec) for branch in spec.branches),
         "",
@@ -197,7 +218,8 @@ def _transform(spec: Pipeline) -> list[str]:
         case Sql():
             lines: list[str] = []
             for name, statement in spec.transform.statements.items():
-                lines += [*([""] if lines else []), f"Query for `{name}`:", "", "```sql", statement.strip(), "```"]
+                fence = _fence(statement, 3)
+                lines += [*([""] if lines else []), f"Query for `{name}`:", "", f"{fence}sql", statement.strip(), fence]
             return lines
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import asdict, replace
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -58,11 +59,14 @@ def doctor(
 def _checks(name: str | None, stack: ExitStack) -> Iterator[Check]:
     """Yield the checks for one pipeline or all. A server that is not configured produces a warning."""
     from ratchet.ledger.connection import Ledger
-    from ratchet.operate.doctor import database, destinations, environment, pipelines, topics
+    from ratchet.operate.doctor import database, destinations, environment, pipelines, time_zones, topics
+    from ratchet.operate.project.pipeline_warnings import PipelineWarnings
     from ratchet.spec.loading import load_pipeline, read_specs
 
     specs, spec_errors = ([load_pipeline(name)], []) if name else _specs_and_errors(read_specs())
     yield from environment.checks(spec_errors, specs)
+    warnings = PipelineWarnings(None if name else specs)
+    yield from (environment.warnings_check(spec, warnings) for spec in specs)
     yield from (_connections(spec) for spec in specs if spec.lookups or spec.connections)
     ledger = None
     try:
@@ -79,6 +83,7 @@ def _checks(name: str | None, stack: ExitStack) -> Iterator[Check]:
         yield _not_configured("kafka", error)
     try:
         yield _spark(spark_url())
+        yield from time_zones.checks(specs, partial(_spark_offsets, spark_url()))
     except SettingsError as error:
         yield _not_configured("spark", error)
     url = variables().get("RATCHET_AIRFLOW_URL")
@@ -146,6 +151,14 @@ def _spark(url: str) -> Check:
             yield ok("spark", f"Spark {server_version} at {address} is reachable{upload}")
 
     return Check("spark", check)
+
+
+def _spark_offsets(url: str, zone: str, instants: range) -> list[int] | None:
+    from ratchet.spark.engine import shared_session
+    from ratchet.spark.time_zones import utc_offsets
+
+    with shared_session(url, "doctor", "") as session:
+        return utc_offsets(session, zone, instants)
 
 
 def _format_finding(finding: Finding) -> Iterator[str]:

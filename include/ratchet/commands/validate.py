@@ -12,10 +12,8 @@ from rich.text import Text
 from ratchet.commands.output import print_lines
 from ratchet.errors import RatchetError, SettingsError, SpecError
 from ratchet.extras import check_spec
-from ratchet.operate.project.duration_warnings import duration_warnings
 from ratchet.operate.project.layout import describe_missing_dag_file
-from ratchet.operate.project.replay_limits import replay_warnings
-from ratchet.operate.project.spec_warnings import changelog_warnings, warnings_of
+from ratchet.operate.project.pipeline_warnings import PipelineWarnings
 from ratchet.operate.user_code import user_code_checks
 from ratchet.spec.code import local_modules
 from ratchet.spec.diagnosis import diagnose
@@ -35,6 +33,7 @@ def validate_specs() -> None:
     errors: list[RatchetError] = []
     for module, _, fault in (each.partition(": ") for each in faults):
         errors += [SpecError(_line(module, problem)) for problem in diagnose(module, fault)]
+    warnings = PipelineWarnings(specs.values())
     for spec in specs.values():
         if failures := list(_code_errors(spec)):
             errors += failures
@@ -45,10 +44,8 @@ def validate_specs() -> None:
             if unchecked := _unchecked(branch):
                 advice = f"After `ratchet migrate`, run `ratchet preview {spec.name}` to check with Spark."
                 typer.echo(f"{spec.name}: {unchecked}. {advice}")
-            for warning in (*warnings_of(branch), *changelog_warnings(branch, specs.values())):
-                typer.echo(f"warning: {warning}", err=True)
-        for warning in (*duration_warnings(spec), *replay_warnings(spec)):
-            typer.echo(f"warning: {warning}", err=True)
+        for warning in warnings.of(spec):
+            typer.echo(f"warning: {spec.name}: {warning}", err=True)
     for module, names in shadowed(specs):
         typer.echo(
             f"warning: {module}: PIPELINE takes precedence over PIPELINES, so there is no DAG for {', '.join(names)}. "

@@ -80,6 +80,8 @@ class Migrated:
     """(pipeline, message) for each pipeline that loads undeclared fields of the Kafka key."""
     advice: tuple[str, ...] = ()
     """How to bring earlier transactions up to date with the changes."""
+    spec_warnings: tuple[tuple[str, str], ...] = ()
+    """(pipeline, message) for each warning that `ratchet validate` gives. Set by `ratchet migrate`."""
 
     @property
     def indexes(self) -> list[tuple[str, str]]:
@@ -108,7 +110,7 @@ def lines_of(done: Migrated) -> list[str]:
     said = [f"ledger: {ledger}", *(each.describe(dry_run=done.dry_run) for each in (*done.sinks, *done.roles))]
     said += done.advice
     said += [f"{name}: {undelivered_totals.describe(name, address)}" for name, address in done.undelivered_totals]
-    said += [f"{name}: WARNING: {message}" for name, message in done.key_warnings]
+    said += [f"{name}: WARNING: {message}" for name, message in (*done.key_warnings, *done.spec_warnings)]
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
 

@@ -19,6 +19,7 @@ from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
 from ratchet.errors import SettingsError, SpecError
 from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, warning
 from ratchet.operate.doctor.versions import check_version
+from ratchet.operate.project.pipeline_warnings import PipelineWarnings
 from ratchet.operate.user_code import check_user_code
 from ratchet.spec.periods import PERIODS_DAG
 from ratchet.spec.pipeline import Pipeline
@@ -39,6 +40,15 @@ def checks(faults: Iterable[str], specs: Iterable[Pipeline] = ()) -> Iterator[Ch
         yield Check("packages", partial(_extras, spec), spec.name)
         yield Check("user-code", partial(_user_code, spec), spec.name)
     yield Check("spec", partial(_specs, [*faults]))
+
+
+def warnings_check(spec: Pipeline, warnings: PipelineWarnings) -> Check:
+    def findings() -> Iterator[Finding]:
+        for message in warnings.of(spec):
+            problem, _, remedy = message.partition(". ")
+            yield warning("spec-warning", problem, remedy or "Correct the spec.")
+
+    return Check("spec-warning", findings, spec.name)
 
 
 def _packages() -> Iterator[Finding]:

@@ -27,7 +27,10 @@ class Severity(StrEnum):
 CODES = {
     "airflow": "Airflow's API is reachable, and its scheduler, triggerer and DAG processor are healthy",
     "airflow-version": "The Airflow version is supported",
-    "begin": 'The spec\'s `begin` takes effect, and `"latest"` skips no records that were loaded before a restore',
+    "begin": (
+        'The spec\'s `begin` takes effect, `"latest"` skips no records that were loaded before a restore, and a '
+        "consumer group has not advanced since the pipeline took over from it"
+    ),
     "clock": "This machine's clock agrees with the ledger database's",
     "connections": "The database has free connections under `max_connections`",
     "dag": "The pipeline's DAG exists and is not paused",
@@ -55,7 +58,9 @@ CODES = {
     "setting": "PostgreSQL's settings keep commits durable",
     "spark": "The Spark Connect server is reachable and matches the client's version",
     "spec": "Every spec is valid",
+    "spec-warning": "`ratchet validate` has no warning about the pipeline; listed only if it has one",
     "tables": "The sink tables match the spec",
+    "time-zone": "Spark and Python agree on the pipeline's time zones; listed only for a transform outside UTC",
     "tls": "The ledger connection is local or verifies the server's name",
     "topic": "The topic exists and is readable, and its cleanup policy matches the spec",
     "topic-id": "The topic's id matches the one in the ledger",
