@@ -87,6 +87,7 @@ def _with_versions(
     from ratchet.operate.mirrors.report import SECONDS, source_differences
     from ratchet.operate.snapshot import gaps
     from ratchet.operate.snapshot.given_up import with_current_advice
+    from ratchet.operate.snapshot.partial_aggregates import partial_aggregates
     from ratchet.operate.snapshot.replay_window import SAMPLE, replay_window
     from ratchet.operate.snapshot.staleness import LIMIT, staleness
     from ratchet.operate.snapshot.versions import summaries
@@ -98,6 +99,7 @@ def _with_versions(
     window = replay_window(conn, spec, partial(prompt_offsets, spec) if alone else None, None if everything else SAMPLE)
     differences = source_differences(conn, spec, partial(prompt_offsets, spec), None if everything else SECONDS)
     state = replace(state, gaps=gaps.of_spec(conn, spec), replay_window=window, source_differences=differences)
+    state = replace(state, partial_aggregates=partial_aggregates(conn, spec))
     if state.pending_erasures:
         state = replace(state, pending_erasures=tuple(erasures.pending(conn, spec.name, spec)))
     try:

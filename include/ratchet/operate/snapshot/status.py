@@ -26,6 +26,7 @@ from ratchet.operate.snapshot.drift import recent_drift
 from ratchet.operate.snapshot.gaps import GapReport, reports
 from ratchet.operate.snapshot.given_up import GivenUp, is_dismissed, is_requested_again
 from ratchet.operate.snapshot.letters import Unreleased, unreleased
+from ratchet.operate.snapshot.partial_aggregates import PartialAggregate
 from ratchet.operate.snapshot.replay_window import ReplayWindow
 from ratchet.operate.snapshot.run_rate import ExcessiveRuns, Rate
 from ratchet.operate.snapshot.staleness import Staleness
@@ -215,6 +216,8 @@ class Status:
     """The mirrored tables that differ from their source. Set by `ratchet status`."""
     start_warning: str | None = None
     """Set by `ratchet status` if runs refuse a topic's `begin`, or if that could not be checked."""
+    partial_aggregates: tuple[PartialAggregate, ...] = ()
+    """The added aggregates that omit earlier transactions. Set by `ratchet status`."""
 
     @property
     def in_progress(self) -> tuple[Standing, ...]:

@@ -56,6 +56,7 @@ def format_status(status: Status) -> list[str]:
         has_gap = each.destination in incomplete and not (each.detached_at or each.skipped or each.last > each.step)
         lines.append(f"  {describe_destination(status.pipeline, each)}{', apart from its gaps' if has_gap else ''}")
     lines += [f"  {line}" for line in gaps.status_lines(status.pipeline, status.gaps)]
+    lines += [f"  {each.describe(status.pipeline)}" for each in status.partial_aggregates]
     lines += [f"  committer {call.function} took {call.seconds:.3f} s in the last commit" for call in status.committers]
     for t in status.in_progress:
         name = name_of(t.txid, t.revision)

@@ -8,6 +8,7 @@ from sqlalchemy import Connection
 
 from ratchet.ledger.gaps import GapCause
 from ratchet.operate.snapshot import gaps
+from ratchet.operate.snapshot.partial_aggregates import partial_aggregates
 from ratchet.sinks.port import Check
 from ratchet.spec.pipeline import Pipeline
 
@@ -15,7 +16,9 @@ GAPS = "gaps"
 
 
 def verify_gaps(conn: Connection, spec: Pipeline) -> Iterator[Check]:
-    """List the gaps, if there are any. A partly filled keyed sink is a fault."""
+    """List the gaps and partial aggregates, if there are any. A partly filled keyed sink is a fault."""
+    if partial := partial_aggregates(conn, spec):
+        yield Check("added aggregates", len(partial), (), (), tuple(each.describe(spec.name) for each in partial))
     # Undelivered totals are a fault of the check of destinations.
     if reports := [each for each in gaps.of_spec(conn, spec) if each.cause is not GapCause.RECOMPUTED]:
         faults = tuple(each.describe() for each in reports if each.wrong)
