@@ -33,11 +33,13 @@ from tests.formats.connect_records import (
 )
 from tests.formats.test_registry import UNKNOWN, answering, framed
 from tests.formats.test_registry_lookup import answer
+from tests.unit.test_docs import ROOT, section
 
 from .test_init import init as init
 
 pytestmark = pytest.mark.slow
 INT, TEXT = plain("int32"), plain("string")
+SETTINGS = section(ROOT / "docs/guides/debezium.md", "## Configure the connector")
 KEY = struct(no=INT)
 FIELDS = {"no": INT, "total": decimal(2), "day": temporal("Date", "int32")}
 ROW = struct(**FIELDS) | {"name": "db.public.t.Value"}
@@ -386,3 +388,27 @@ def test_topic_pattern_is_checked_but_not_hashed():
         Pipeline(name="p", routes=[route], topic_pattern="(")
     with pytest.raises(SpecError, match="applies only to routes"):
         Pipeline(name="p", source=route.source, sinks=route.sinks, topic_pattern="t")
+
+
+@pytest.mark.parametrize("routes", [False, True])
+@pytest.mark.parametrize("notes", [["a", "none"], ["a", None]])
+def test_connector_settings_and_nullable_defaults(source, routes, notes):
+    required = {**TEXT, "optional": False, "default": "new"}
+    schema = change_schema(struct(no=INT, state=required, note={**TEXT, "optional": True, "default": "none"}))
+    events = (change({"no": 1, "state": "new", "note": note}) for note in notes)
+    source.publish((source.encode("json", KEY, {"no": 1}), source.encode("json", schema, each)) for each in events)
+    output = source.init(routes=routes).stderr
+    assert all(each in output for each in re.findall(r"^\S+=\w+$", SETTINGS, re.MULTILINE))
+    assert re.findall(r"in place of null: (.*?)\.", output) == ([] if None in notes else ["note"])
+
+
+def test_nullable_default_in_avro(source, monkeypatch):
+    def with_default(schema, convert=avro_schema):
+        result = convert(schema)
+        for each in result.get("fields", ()):
+            each |= {"type": each["type"][::-1], "default": 0} if each["name"] == "day" else {"default": None}
+        return result
+
+    monkeypatch.setitem(globals(), "avro_schema", with_default)
+    source.publish(source.events("avro", "tombstone"))
+    assert re.search(r"in place of null: day\. .*ignore.default.for.nullables=true", source.init().stderr)

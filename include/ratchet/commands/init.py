@@ -84,6 +84,7 @@ def init(
     """
     from ratchet.formats.connect.records import json_record
     from ratchet.formats.port import NoRow
+    from ratchet.operate.project.connector_settings import recommended_settings
     from ratchet.operate.project.dataframe_draft import dataframe_transform
     from ratchet.operate.project.layout import Layout
     from ratchet.operate.project.registered import suggest_from_registry
@@ -159,7 +160,7 @@ def init(
     )
     spec = draft.check()
     omitted = tuple(omissions(spec, inferred, sample.records))
-    print_lines(map(printable, omitted), err=True)
+    print_lines([*map(printable, omitted), *recommended_settings([inferred])], err=True)
     draft = replace(draft, notes=draft.notes + omitted)
     result, rejects = trial(spec, sample.records, endpoints)
     files = layout.missing_files(with_transforms=transform) | {layout.specs / f"{name}.py": draft.spec()}
@@ -181,6 +182,7 @@ def _next_steps(*names: str) -> str:
 
 def _init_routes(layout: Layout, name: str, pattern: str, choices: Choices) -> None:
     from ratchet.formats.raw import Bytes
+    from ratchet.operate.project.connector_settings import recommended_settings
     from ratchet.operate.project.mirrors import base_name, pipelines_of
     from ratchet.operate.project.routes import partition_notes, table_for
     from ratchet.source.kafka import Kafka
@@ -211,7 +213,7 @@ def _init_routes(layout: Layout, name: str, pattern: str, choices: Choices) -> N
         if rejects and draft.inferred.is_table:
             problems.append(_INCOMPLETE.format(topic))
     notes = [*partition_notes(drafts), *problems]
-    print_lines(map(printable, notes), err=True)
+    print_lines([*recommended_settings([draft.inferred for draft in drafts]), *map(printable, notes)], err=True)
     if drafts:
         _write_routes(layout, name, pattern, drafts, notes, existing, specs)
     else:

@@ -63,6 +63,8 @@ class Schema:
     """The fields that are required or have a default."""
     avro_logical: str = ""
     """Avro's own logical type, whose values the Avro reader converts."""
+    nullable_defaults: Collection[str] = ()
+    """The optional fields that have a default, which converters can send in place of null."""
     logical: str | None = field(init=False)
     unit: Unit | None = field(init=False)
 
@@ -128,6 +130,11 @@ def from_json(node: Mapping[str, Any]) -> Schema:
             for each in node.get("fields") or ()
             if each.get("optional") is False or each.get("default") is not None
         },
+        nullable_defaults=[
+            str(each["field"])
+            for each in node.get("fields") or ()
+            if each.get("optional") and each.get("default") is not None
+        ],
     )
 
 
@@ -155,6 +162,7 @@ def from_avro(schema: avro_schema.Schema, reader: avro_schema.Schema | None = No
             records[node["name"]] = result
             result.fields = {each["name"]: read(each["type"]) for each in node["fields"]}
             result.filled = {each["name"] for each in node["fields"] if _is_filled(each)}
+            result.nullable_defaults = [each["name"] for each in node["fields"] if _has_nullable_default(each)]
             for name, alias in field_aliases(reader, node["name"]):
                 if alias in result.fields:
                     result.fields.setdefault(name, result.fields[alias])
@@ -181,6 +189,11 @@ def _is_filled(avro_field: Mapping[str, Any]) -> bool:
     kind = avro_field["type"]
     is_optional = isinstance(kind, list) and "null" in map(avro_schema.type_name, kind)
     return not is_optional or avro_field.get(avro_schema.WRITER_DEFAULT) is not None
+
+
+def _has_nullable_default(avro_field: Mapping[str, Any]) -> bool:
+    has_default = avro_field.get("default", avro_field.get(avro_schema.WRITER_DEFAULT)) is not None
+    return has_default and not _is_filled({"type": avro_field["type"]})
 
 
 def _avro_name(node: Mapping[str, Any]) -> str:
