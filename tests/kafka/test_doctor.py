@@ -110,7 +110,7 @@ def test_where_all_is_well_every_finding_is_ok(ledger, begun, kafka_properties):
     found = seen(checks)
     assert {each.severity for of in found.values() for each in of} == {Severity.OK}, found
     absent = {"airflow", "airflow-version", "dag", "destination", "imports", "pool", "spark", "upkeep", "user-code"}
-    assert set(found) == set(CODES) - absent - {"endpoints", "ignored-settings"}
+    assert set(found) == set(CODES) - absent - {"endpoints", "ignored-settings", "spec-warning", "time-zone"}
     assert found["retention"][0].what == "Kafka's retention is unlimited"
 
 

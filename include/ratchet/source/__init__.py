@@ -1,4 +1,4 @@
 """Kafka without Spark: what a topic holds, exact ranges as Arrow columns, and offsets for monitoring tools.
 
-Imports: errors, extras, ledger, logs, spec, values.
+Imports: errors, extras, ledger, spec, values.
 """
