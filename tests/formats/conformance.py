@@ -20,7 +20,7 @@ import pytest
 from ratchet import Json, Topic
 from ratchet.errors import SpecError
 from ratchet.formats.envelope import HEADERS, Envelope
-from ratchet.formats.port import Decoded, Format, Use
+from ratchet.formats.port import BuiltInFormat, Decoded, Format, Use
 from ratchet.values.arrow import arrow_schema
 from ratchet.values.unfit import EXCERPT
 
@@ -55,7 +55,8 @@ class Conformance:
 
     def test_a_spec_names_it_by_a_kind_of_its_own(self):
         declared = self.case.format
-        kinds = [kind.model_fields["kind"].default for kind in Format.__subclasses__()]
+        classes = (*Format.__subclasses__(), *BuiltInFormat.__subclasses__())
+        kinds = [kind.model_fields["kind"].default for kind in classes]
         assert kinds.count(declared.kind) == 1 and "kind" not in declared.positional()
         with pytest.raises(SpecError, match="kind"):
             type(declared)(**dict(declared) | {"kind": "another"})

@@ -114,7 +114,7 @@ def test_a_time_without_a_zone_and_an_unknown_logical_type_are_said():
     found = offered(avro({"local": local, "span": duration}))
     assert columns_of(found) == "local timestamp not null, span binary not null"
     assert [str(remark) for remark in found.remarks] == [
-        "local: it has no time zone and is read as UTC",
+        "local: it has no time zone and is read as UTC, unless the format sets timezone",
         "span: unknown logical type duration; it is read as the underlying fixed",
     ]
 

@@ -51,7 +51,8 @@ def generate(random: Random) -> Case:
 
 
 def check(case: Case) -> int:
-    decoder = CsvDecoder(Csv(**case.options))
+    declared = Csv(**case.options)
+    decoder = CsvDecoder(declared, declared.written)
     fast = decoder.decode(pa.array(case.inputs, pa.binary()))
     rows, parents, errors, cut = [], [], [], 0
     for number, value in enumerate(case.inputs):

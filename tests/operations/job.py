@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 
@@ -58,7 +59,8 @@ def job_outputs(
     )
     rows = [oracle.process(txid, revision, is_release, position, may_lose=may_lose) for position in positions]
     messages = [
-        with_times(_message(row, site, oracle), at, spec, oracle) for row, at in zip(rows, positions, strict=True)
+        with_times(_with_nul(_message(row, site, oracle), spec), at, spec, oracle)
+        for row, at in zip(rows, positions, strict=True)
     ]
     endpoints = {"warehouse": Endpoint(site.warehouse_url, extra={"sinks": [*oracle.written_sinks()]})}
     lost = [at for at in positions if work.baseline and oracle.loses_note(txid, at)]
@@ -85,9 +87,19 @@ def check_retained(work: SliceWork, oracle: Oracle, positions: list[Position]) -
 
 def with_times(record: Record, position: Position, spec: Pipeline, oracle: Oracle) -> Record:
     if oracle.db.variant.dated:
-        headers = {"paid": midnight(event_day(position)).isoformat()}
+        paid = midnight(event_day(position))
+        if (zone := spec.branches[0].source.value.timezone) != "UTC":
+            paid = paid.astimezone(ZoneInfo(zone)).replace(tzinfo=None)
+        headers = {"paid": paid.isoformat()}
         record = replace(record, headers=headers, timestamp=timestamp(*position))
     return replace(record, timestamp=oracle.time_of(position)) if spec.close else record
+
+
+def _with_nul(record: Record, spec: Pipeline) -> Record:
+    """Add a character to the city that the format must remove."""
+    if spec.branches[0].source.value.nul_replacement is None or not isinstance(record.value, dict):
+        return record
+    return replace(record, value={name: f"{v}\0" if name == "city" else v for name, v in record.value.items()})
 
 
 def _message(row: Row | None, site: Site, oracle: Oracle) -> Record:

@@ -1,7 +1,9 @@
-"""Grand totals, local periods and a route's own start under operator commands."""
+"""Grand totals, local periods, format options and a route's own start under operator commands."""
 
 import pytest
 
+from .keeping import KeepingOperator
+from .kept_oracle import FOREVER
 from .machine import APPLIED, perform
 from .options import OPTION_CHECKS, LocalClosingOperator, StartingOperator, TotalsOperator
 from .servers import Servers
@@ -29,6 +31,13 @@ def test_grand_total_after_a_void_and_of_an_empty_parent(postgres, tmp_path):
         apply(operator, ("deploy", [("First", None)]), PREPARE, ("void", 1))
         apply(operator, COMMIT, ("add_sink", "Upsert", None))
         assert operator.query("select amount_sum, n from sink_1_all") == [{"amount_sum": None, "n": 0}]
+
+
+def test_local_times_and_replaced_nul_in_a_backfill(postgres, tmp_path):
+    with KeepingOperator(Servers(tmp_path, postgres.ledger_url), 3) as operator:
+        apply(operator, ("deploy", [("Append", None)]), ("keep_records", FOREVER), COMMIT, COMMIT, ("set_event_time",))
+        apply(operator, ("backfill", (3,), (0, 0, 0)), ("replay", 1))
+        assert operator.spec.source.value.names_timezone and operator.compared["backfills by event time"]
 
 
 @pytest.mark.parametrize("salt", [0, 5, 10, 15])

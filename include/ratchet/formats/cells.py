@@ -36,6 +36,7 @@ from ratchet.spec.types import (
     Uuid,
 )
 from ratchet.values import jsonb, moments
+from ratchet.values.local_times import SkippedTime
 from ratchet.values.unfit import Unfit, excerpt
 from ratchet.values.uuids import uuid_of
 
@@ -83,7 +84,7 @@ class Cells:
             return None
         match kind:
             case String():
-                return _storable(_text_of(raw), kind) if raw[0] == 0x22 else raw.decode()
+                return storable(_text_of(raw), kind) if raw[0] == 0x22 else raw.decode()
             case Boolean() if raw in (b"true", b"false"):
                 return raw == b"true"
             case Integer() if _INTEGER.fullmatch(raw) and int(raw) in kind:
@@ -94,13 +95,15 @@ class Cells:
                 return _decimal(kind, raw.decode())
             case Timestamp(unit, _) if unit is not None and _NUMBER.fullmatch(raw):
                 return self._moment(kind, raw.decode(), lambda text: moments.moment_of_number(text, unit))
+            case Json(nul_replacement=str(replacement)):
+                return jsonb.canonical(jsonb.replace_nul(raw.decode(), replacement))
             case Json():
                 return jsonb.canonical(raw.decode())
             case Array(element) if raw[0] == 0x5B:
                 return [self._inner(element, bytes(r), f"[{i}]") for i, r in enumerate(elements_of(raw))]
             case Map(value) if raw[0] == 0x7B:
                 items = members_of(raw).items()
-                return [(_storable(name, kind), self._inner(value, bytes(r), f"[{name!r}]")) for name, r in items]
+                return [*{storable(n, kind): self._inner(value, bytes(r), f"[{n!r}]") for n, r in items}.items()]
             case Struct() if raw[0] == 0x7B:
                 return self._struct(kind, members_of(raw))
             case _ if raw[0] == 0x22 and _sent_as_text(kind):
@@ -121,7 +124,7 @@ class Cells:
             raise Unfit(f"{excerpt(sent)}, which is not UTF-8", kind) from None
         match kind:
             case String():
-                return _storable(text, kind)
+                return storable(text, kind)
             case Integer() if _INTEGER_TEXT.fullmatch(text) and int(text) in kind:
                 return int(text)
             case Floating() if _DECIMAL_TEXT.fullmatch(text):
@@ -141,8 +144,10 @@ class Cells:
         match kind:
             case Decimal() if _DECIMAL_TEXT.fullmatch(text):
                 return _decimal(kind, text)
-            case Timestamp():
+            case Timestamp(zone=None):
                 return self._moment(kind, text, moments.moment)
+            case Timestamp(zone=zone):
+                return self._moment(kind, text, lambda local: moments.moment(local, zone))
             case Time():
                 return self._moment(kind, text, moments.time_of_day)
             case Date():
@@ -188,10 +193,20 @@ def ties(doubles: np.ndarray[Any, np.dtype[np.float64]]) -> np.ndarray[Any, np.d
         return np.isinf(wide) | ((doubles != wide) & (np.abs(doubles - wide) == np.abs(doubles - other)))
 
 
-def _storable(text: str, kind: Type) -> str:
-    if "\x00" in text:
+def storable(text: str, kind: String | Json | Map) -> str:
+    """Return the text without U+0000. Raises Unfit if the format has no replacement for it."""
+    if "\x00" not in text:
+        return text
+    if kind.nul_replacement is None:
         raise Unfit("text with U+0000", kind)
-    return text
+    return text.replace("\x00", kind.nul_replacement)
+
+
+def unfit_time(found: str, kind: Type, error: Exception) -> Unfit:
+    """Return the error for a value whose conversion has raised `error`."""
+    if isinstance(error, SkippedTime) and isinstance(kind, Timestamp) and kind.zone:
+        found = f"{found}, which a clock change skips in {kind.zone.name}"
+    return Unfit(found, kind)
 
 
 def _sent_as_text(kind: Type) -> bool:
@@ -212,8 +227,8 @@ def _checked(kind: Type, sent: bytes) -> bytes:
 def _tried(read: Callable[[str], T], text: str, kind: Type) -> T:
     try:
         return read(text)
-    except (ValueError, OverflowError):
-        raise Unfit(f'"{excerpt(text)}"' if _sent_as_text(kind) else excerpt(text), kind) from None
+    except (ValueError, OverflowError) as error:
+        raise unfit_time(f'"{excerpt(text)}"' if _sent_as_text(kind) else excerpt(text), kind, error) from None
 
 
 def _bytes_of(text: str) -> bytes:

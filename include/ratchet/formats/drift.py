@@ -19,10 +19,12 @@ from ratchet.formats.connect.columns import Record
 from ratchet.formats.connect.inference import column_type
 from ratchet.formats.connect.schema import UNKNOWN, Schema
 from ratchet.formats.coverage import Coverage, format_path
+from ratchet.formats.owners import owner_of
 from ratchet.formats.port import Decoded, Decoder
 from ratchet.formats.registry.inference import ELEMENT, Path, column_names
 from ratchet.formats.value_types import UNREADABLE, value_type
 from ratchet.spec.columns import Column, FieldPath
+from ratchet.spec.format_options import FormatOptions
 from ratchet.spec.source import DeclaredFormat, Topic
 from ratchet.values.drift import MAX_FIELDS, Drift, UndeclaredField, VanishedField
 
@@ -58,6 +60,10 @@ class DriftDetector:
         self._is_ignored = ignored_by(topic)
         self._expected = [column for column in topic.value.written if not self._is_ignored(str(column.source))]
         declared = [*map(str, topic.columns), topic.ignored_fields, private]
+        owners = (owner_of(topic, column) for column in topic.columns)
+        declared += sorted(
+            {each.timezone for each in owners if isinstance(each, FormatOptions) and each.names_timezone}
+        )
         self._declaration = sha256(repr(declared).encode()).hexdigest()[:8]
         self._budget: float = _FIRST_BYTES
         self._sample_size, self._sampled = _FIRST_VALUES, 0

@@ -17,7 +17,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.formats.cells import Cell, Cells
+from ratchet.formats.cells import Cell, Cells, storable
 from ratchet.formats.columnar import text as texts
 from ratchet.formats.columnar.arrays import Rows
 from ratchet.formats.columnar.sparse import take_rows
@@ -29,11 +29,14 @@ from ratchet.formats.key_digits import KeyDigits, KeyReader
 from ratchet.formats.key_fields import UNDECLARED
 from ratchet.formats.limit_checks import LimitChecks
 from ratchet.formats.measures import Counts, key_and_header_bytes, lengths
+from ratchet.formats.owners import owner_of
 from ratchet.formats.port import Decoded, TooManyRows, Use
+from ratchet.formats.suspect_times import TimeChecks
 from ratchet.formats.topic_decoder import TopicDecoder
 from ratchet.formats.wrappers import advice
 from ratchet.spec import code
 from ratchet.spec.columns import Column, RecordPart
+from ratchet.spec.format_options import with_options
 from ratchet.spec.key_rule import checked_sources, exempt_in
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
@@ -121,6 +124,7 @@ class Envelope:
     - `was_committed` disables the topic's limits.
     - `repeat_value` fills `_record.value` in every row of a record instead of only the first.
     - `key_digits` adds the nanoseconds that keys lose to the sightings.
+    - `date_zones` maps the columns that decide dates to the time zones of those dates.
     """
 
     def __init__(
@@ -138,6 +142,7 @@ class Envelope:
         was_committed: bool = False,
         repeat_value: bool = True,
         key_digits: bool = False,
+        date_zones: Mapping[str, str] = MappingProxyType({}),
     ):
         self._checks = None if was_committed else LimitChecks(topic, place_of or (lambda number: (topic.title, number)))
         self._repeat_value = repeat_value
@@ -161,7 +166,13 @@ class Envelope:
         self._key_decoder = None if by_format is None else TopicDecoder(by_format, key_use, topics_of)
         needed = key_required or topic.tombstones == "delete" or any(not c.nullable for c in self._key_columns)
         self._key_required = needed and bool(self._key_columns)
-        self._parts = [c for c in topic.value.fields if isinstance(c.source, RecordPart)]
+        parts = (c for c in topic.value.fields if isinstance(c.source, RecordPart))
+        self._parts = [each for c in parts for each in with_options(owner_of(topic, c), [c])]
+
+        def rows_of(other: Topic, batch: pa.RecordBatch) -> pa.RecordBatch:
+            return Envelope(other, endpoints=endpoints, topics_of=topics_of, was_committed=True).open(batch).rows
+
+        self._times = TimeChecks(topic, date_zones, rows_of)
 
         def key_reader(other: Topic) -> KeyReader:
             envelope = Envelope(other, endpoints=endpoints, topics_of=topics_of)
@@ -251,6 +262,9 @@ class Envelope:
             sightings = (sightings or {}) | self._key_digits.sightings(batch, result, is_truncated=key.cut > 0)
             if key.cut:
                 sightings.setdefault(Sign(Kind.SHORTENED_KEY), sightings[Sign(Kind.KEY_DIGITS)])
+        drift = self._drift.report(decoded)
+        if drift and (suspects := self._times.suspects(batch, result, parents)):
+            drift = replace(drift, suspect_times=suspects)
         return Opened(
             result,
             pa.RecordBatch.from_pydict(dead),
@@ -258,7 +272,7 @@ class Envelope:
             decoded.found | key.found | named,
             beside,
             decoded.cut + key.cut + parts.cut,
-            self._drift.report(decoded),
+            drift,
             sightings,
         )
 
@@ -405,8 +419,9 @@ def _all_headers(column: Column, headers: pa.ListArray) -> _PerRecord:
                 return None if text is None else canonical(text)
             case Map(value):
                 last = {h["key"]: h["value"] for h in record_headers}
-                if any("\x00" in name for name in last):
+                if column.type.nul_replacement is None and any("\x00" in name for name in last):
                     raise Unfit("a header's name with U+0000", column.type)
+                last = {storable(name, column.type): raw for name, raw in last.items()}
                 return [(n, None if raw is None else reader.of_text(value, raw)) for n, raw in last.items()]
             case _:
                 raise Unfit("headers", column.type)

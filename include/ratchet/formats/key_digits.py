@@ -31,6 +31,7 @@ KeyReader = Callable[[pa.RecordBatch], Mapping[str, pa.Array]]
 _EXACT_TYPES = (types.Json(), types.String(), types.BIGINT)
 """Each format keeps the nanoseconds of a time in one of these."""
 _CLOCK = re.compile(r"\d\d:\d\d(?::\d\d[.,]\d{6}(\d{1,3}))?")
+_DAY_NANOS = 86_400 * 10**9
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -123,11 +124,16 @@ def _dropped(exact: object, truncated: datetime | str | None) -> int:
         return 0
     if clock := _CLOCK.search(str(exact)):
         return int((clock[1] or "").ljust(3, "0"))
+    is_timestamp = isinstance(truncated, datetime)
     with suppress(ArithmeticError, ValueError):
         if isinstance(truncated, str):
             truncated = datetime.combine(_EPOCH, time.fromisoformat(truncated), UTC)
         number, kept = Decimal(str(exact).strip('"')), (truncated - _EPOCH) // timedelta(microseconds=1) * 1000
         for nanos_per_unit in (1, 10**3, 10**6, 10**9):
-            if 0 <= (rest := number * nanos_per_unit - kept) < 1000:
+            rest = number * nanos_per_unit - kept
+            if is_timestamp and abs(rest) < _DAY_NANOS:
+                # A local time differs from its instant by whole seconds.
+                rest = (rest + _DAY_NANOS) % 10**9
+            if 0 <= rest < 1000:
                 return int(rest)
     return UNKNOWN

@@ -16,6 +16,7 @@ from ratchet.formats.alternatives import choose
 from ratchet.formats.cells import Cell
 from ratchet.formats.columnar.arrays import Rows, Vector, epoch_timestamps, within_years
 from ratchet.formats.columnar.fallback import ValueRows, fallback_indexes, merge_with_fallback
+from ratchet.formats.columnar.local_times import to_instants
 from ratchet.formats.json.paths import path_of, paths_of
 from ratchet.formats.objects import Objects, shown
 from ratchet.formats.port import Decoded, NoRow
@@ -160,7 +161,7 @@ def _vectorized(kind: Type, of: type, cells: list[Any]) -> Vector | None:
             case Binary() if of is bytes:
                 return Vector(pa.array(cells, pa.binary()), _NONE, _NONE)
             case Timestamp() if of is datetime:
-                return _timestamps(cells)
+                return _timestamps(kind, cells)
             case Decimal() if of is Exact and _arrow_can_rescale(kind, cells):
                 return Vector(pa.array(cells, arrow_type(kind)), _NONE, _NONE)
             case Date() if of is date:
@@ -178,10 +179,15 @@ def _arrow_can_rescale(kind: Decimal, cells: list[Exact | None]) -> bool:
     return all(len(text) <= 38 and text[-1].isdigit() and "E" not in text for text in others)
 
 
-def _timestamps(cells: list[Any]) -> Vector | None:
-    """Convert datetimes, treating naive ones as UTC. Returns None if a year may be out of range."""
+def _timestamps(kind: Timestamp, cells: list[Any]) -> Vector | None:
+    """Convert datetimes, of which naive ones are in the column's zone. Returns None if a year may be out of range."""
     found = pa.array(cells, pa.timestamp("us", "UTC"))
-    return Vector(found, _NONE, _NONE) if within_years(found.cast(pa.int64())) else None
+    if not within_years(found.cast(pa.int64())):
+        return None
+    result = Vector(found, _NONE, _NONE)
+    if kind.zone is None:
+        return result
+    return to_instants(result, kind.zone, pa.array([cell is not None and cell.tzinfo is None for cell in cells]))
 
 
 def _convert_each(kind: Type, cells: list[Any]) -> Vector:

@@ -4,8 +4,8 @@
 
 - The declared type must hold the value exactly, except that numbers may round to the nearest float.
 - A decimal column accepts decimals, integers and strings. It rejects floats, whose decimal digits are unknown.
-- A timestamp column accepts datetimes (naive means UTC), or numbers in its declared unit. The sub-microsecond digits of
-  a NanoDatetime are truncated and counted, or rejected if the column is strict.
+- A timestamp column accepts datetimes (a naive one is in the format's zone), or numbers in its declared unit. The
+  sub-microsecond digits of a NanoDatetime are truncated and counted, or rejected if the column is strict.
 - NaN and infinity are valid in float columns, but not inside JSON, structs, maps or arrays.
 """
 
@@ -21,9 +21,10 @@ from uuid import UUID
 
 import numpy as np
 
-from ratchet.formats.cells import Cell, Cells
+from ratchet.formats.cells import Cell, Cells, storable, unfit_time
 from ratchet.formats.nanoseconds import NanoDatetime
 from ratchet.spec.types import (
+    JSON,
     Array,
     Binary,
     Boolean,
@@ -41,6 +42,7 @@ from ratchet.spec.types import (
     Uuid,
 )
 from ratchet.values.jsonb import Document, Number, written
+from ratchet.values.local_times import to_instant
 from ratchet.values.moments import AFTER_LATEST, EARLIEST
 from ratchet.values.unfit import Unfit, excerpt
 
@@ -94,7 +96,7 @@ class Objects:
             case ((Decimal() | Date() | Time() | Timestamp(None, _) | Uuid()), str()):
                 return self._cells.of_text(kind, _utf8(kind, value))
             case Json(), _:
-                return self._nested(kind, lambda: written(document(value)))
+                return self._nested(kind, lambda: written(document(value, kind)))
             case ((Array() | Map() | Struct()), _):
                 return self._nested(kind, lambda: self._inner(kind, value))
             case _:
@@ -120,7 +122,7 @@ class Objects:
                 return [self._step(element, each, f"[{i}]") for i, each in enumerate(items)]
             case Map(inner), dict():
                 pairs = cast("dict[Any, Any]", value).items()
-                return [(_name(kind, name), self._step(inner, each, f"[{name!r}]")) for name, each in pairs]
+                return [*{_name(kind, name): self._step(inner, each, f"[{name!r}]") for name, each in pairs}.items()]
             case Struct(members), dict():
                 fields = cast("dict[Any, Any]", value)
                 found: dict[str, Cell] = {}
@@ -154,14 +156,16 @@ class Objects:
         return near
 
 
-def document(value: Any) -> Document:
+def document(value: Any, kind: Json = JSON) -> Document:
     """Convert a field to JSON, with bytes as base64 and temporal values and UUIDs as strings.
 
     Raises Unfit for non-finite numbers, non-string keys and types that JSON cannot represent.
     """
     match value:
-        case None | bool() | str():
+        case None | bool():
             return value
+        case str():
+            return value if kind.nul_replacement is None else storable(value, kind)
         case int():
             return Number(_digits(Json(), value).decode())
         case float() if math.isfinite(value):
@@ -176,9 +180,9 @@ def document(value: Any) -> Document:
             return str(value)
         case dict():
             fields = cast("dict[Any, Any]", value).items()
-            return {_name(Json(), name): document(each) for name, each in fields}
+            return {_name(kind, name): document(each, kind) for name, each in fields}
         case list() | tuple():
-            return [document(each) for each in cast("Sequence[Any]", value)]
+            return [document(each, kind) for each in cast("Sequence[Any]", value)]
         case _:
             raise Unfit(shown(value), Json())
 
@@ -204,10 +208,10 @@ def shown(value: object) -> str:
             return excerpt(str(value))
 
 
-def _name(kind: Type, name: object) -> str:
+def _name(kind: Json | Map, name: object) -> str:
     if not isinstance(name, str):
         raise Unfit(f"the name {shown(name)}", f"{kind}, whose names are texts")
-    return str(Cells().of_text(String(), _utf8(kind, name)))
+    return str(Cells().of_text(String(nul_replacement=kind.nul_replacement), _utf8(kind, name)))
 
 
 def _utf8(kind: Type, text: str) -> bytes:
@@ -232,7 +236,7 @@ def _digits(kind: Type, value: Exact | int | float) -> bytes:
 
 
 def _micros(kind: Timestamp, value: datetime) -> int:
-    """Return epoch microseconds, treating a naive datetime as UTC."""
+    """Return epoch microseconds, treating a naive datetime as local to the column's zone, or as UTC."""
     try:
         aware = value if value.tzinfo is not None else value.replace(tzinfo=UTC)
         micros = (aware - _EPOCH) // _MICROSECOND
@@ -240,4 +244,9 @@ def _micros(kind: Timestamp, value: datetime) -> int:
         micros = AFTER_LATEST
     if not EARLIEST <= micros < AFTER_LATEST:
         raise Unfit(shown(value), kind)
-    return micros
+    if kind.zone is None or value.tzinfo is not None:
+        return micros
+    try:
+        return to_instant(micros, kind.zone)
+    except ValueError as error:
+        raise unfit_time(shown(value), kind, error) from None

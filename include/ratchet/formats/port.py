@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, ClassVar, Literal, Protocol
 
@@ -11,6 +11,7 @@ from pydantic import model_validator
 
 from ratchet.errors import SettingsError
 from ratchet.spec.columns import Column
+from ratchet.spec.format_options import FormatOptions, with_options
 from ratchet.spec.quoting import python_literal
 from ratchet.spec.source import DeclaredFormat, DeletionColumns
 from ratchet.values.endpoint import Endpoint
@@ -115,6 +116,13 @@ class Format(DeclaredFormat, ABC, frozen=True):
     def count_rows(self, value: bytes) -> int:
         """Count a value's rows without decoding it. A format that returns too few is checked after decoding."""
         return 1
+
+
+class BuiltInFormat(Format, FormatOptions, ABC, frozen=True):
+    """A format whose decoder uses ratchet's converters, and so supports their options."""
+
+    def _for_decoder(self, columns: Iterable[Column], use: Use) -> tuple[Column, ...]:
+        return with_options(self, columns, is_key=use.part == "key")
 
 
 class TooManyRows(Exception):

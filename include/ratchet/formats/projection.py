@@ -7,8 +7,10 @@ from dataclasses import replace
 
 from ratchet.formats.cloudevents import CloudEvents
 from ratchet.formats.debezium import Debezium
+from ratchet.formats.owners import owner_of
 from ratchet.formats.raw import Bytes
 from ratchet.spec.columns import Column, parse_columns
+from ratchet.spec.format_options import DEFAULTS, FormatOptions
 from ratchet.spec.source import DeclaredFormat, Topic
 from ratchet.spec.types import STRING
 
@@ -26,7 +28,10 @@ def project(source: Topic, columns: Collection[Column]) -> Topic:
         value = _with_columns(source.value, wanted)
     else:
         parts = [str(wanted[column.name]) for column in source.value.fields if column.name in wanted]
+        owners = (owner_of(source, column) for column in source.value.fields if column.name in wanted)
+        options = next((each for each in owners if isinstance(each, FormatOptions)), None)
         value = Bytes(", ".join(["ratchet_payload binary", *parts]))
+        value = value.model_copy(update={name: getattr(options, name) for name in DEFAULTS} if options else {})
     return source.model_copy(update={"value": value, "key": key, "tombstones": "delete"})
 
 

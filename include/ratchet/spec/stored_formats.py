@@ -5,6 +5,7 @@ from __future__ import annotations
 from inspect import isabstract
 from typing import Any
 
+from ratchet.spec.format_options import DEFAULTS, FormatOptions
 from ratchet.spec.source import DeclaredFormat
 
 Declared = DeclaredFormat | str | None
@@ -17,7 +18,8 @@ def to_json(declared: Declared) -> Any:
         return declared
     names = (type(declared) if _is_built_in(type(declared)) else DeclaredFormat).model_fields
     nested = {name: to_json(value) for name in names if isinstance(value := getattr(declared, name), DeclaredFormat)}
-    return {"fields": declared.model_dump(mode="json", include=names.keys() - nested.keys()), "formats": nested}
+    unset = {name for name in DEFAULTS if name in names and getattr(declared, name) == DEFAULTS[name]}
+    return {"fields": declared.model_dump(mode="json", include=names.keys() - nested.keys() - unset), "formats": nested}
 
 
 def from_json(stored: Any, current: Declared) -> Declared:
@@ -34,7 +36,8 @@ def from_json(stored: Any, current: Declared) -> Declared:
     if fields.get("registry"):
         fields["registry"] = getattr(current, "registry", None) or fields["registry"]
     if isinstance(current, DeclaredFormat) and current.kind == fields["kind"]:
-        return current.model_copy(update=fields)
+        omitted = DEFAULTS if isinstance(current, FormatOptions) and _is_built_in(type(current)) else {}
+        return current.model_copy(update=omitted | fields)
     classes = [DeclaredFormat]
     for each in classes:
         if _is_built_in(each) and not isabstract(each) and each.model_fields["kind"].default == fields["kind"]:

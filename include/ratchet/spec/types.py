@@ -1,9 +1,13 @@
-"""Column types. `str()` returns the declaration that `ratchet.spec.columns` parses."""
+"""Column types. `str()` returns the declaration that `ratchet.spec.columns` parses.
+
+The fields `zone` and `nul_replacement` are options of a format, which only the columns of its decoder carry. They are
+not part of a declaration, and comparisons ignore them.
+"""
 
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 _BARE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -16,6 +20,8 @@ def quoted(name: str) -> str:
 
 @dataclass(frozen=True)
 class String:
+    nul_replacement: str | None = field(default=None, kw_only=True, compare=False, repr=False)
+
     def __str__(self) -> str:
         return "string"
 
@@ -85,6 +91,14 @@ MICROS: dict[Unit, tuple[int, int]] = {
 
 
 @dataclass(frozen=True)
+class LocalZone:
+    """The time zone of timestamps that have none. If `is_exact`, a time that has no instant of its own is rejected."""
+
+    name: str
+    is_exact: bool = False
+
+
+@dataclass(frozen=True)
 class Timestamp:
     """A timestamp with microsecond precision.
 
@@ -94,6 +108,7 @@ class Timestamp:
 
     unit: Unit | None = None
     strict: bool = False
+    zone: LocalZone | None = field(default=None, kw_only=True, compare=False, repr=False)
 
     def __str__(self) -> str:
         return "timestamp" + (f"({self.unit})" if self.unit else "") + (" strict" if self.strict else "")
@@ -115,6 +130,8 @@ class Uuid:
 class Json:
     """Any JSON value, kept as PostgreSQL's jsonb."""
 
+    nul_replacement: str | None = field(default=None, kw_only=True, compare=False, repr=False)
+
     def __str__(self) -> str:
         return "json"
 
@@ -132,6 +149,7 @@ class Map:
     """An object with arbitrary string keys and values of one type."""
 
     value: Type
+    nul_replacement: str | None = field(default=None, kw_only=True, compare=False, repr=False)
 
     def __str__(self) -> str:
         return f"map<string, {self.value}>"

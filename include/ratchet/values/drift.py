@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from ratchet.spec.quoting import python_fragment
@@ -34,6 +34,18 @@ class VanishedField:
 
 
 @dataclass(frozen=True)
+class SuspectTime:
+    """A column whose timestamps are probably misread.
+
+    Either its numbers seem to be in `unit`, or its values have no zone and decide dates in `timezone`.
+    """
+
+    column: str
+    unit: str | None = None
+    timezone: str | None = None
+
+
+@dataclass(frozen=True)
 class Drift:
     """The schema drift of one `Topic` of a spec.
 
@@ -47,16 +59,22 @@ class Drift:
     undeclared_count: int
     undeclared: tuple[UndeclaredField, ...]
     vanished: tuple[VanishedField, ...]
+    suspect_times: tuple[SuspectTime, ...] = ()
 
     @classmethod
     def from_json(cls, stored: Mapping[str, Any]) -> Drift:
         undeclared = tuple(UndeclaredField(**each) for each in stored["undeclared"])
         vanished = tuple(VanishedField(**each) for each in stored["vanished"])
-        return replace(cls(**stored), undeclared=undeclared, vanished=vanished)
+        suspects = tuple(SuspectTime(**each) for each in stored.get("suspect_times", ()))
+        return replace(cls(**stored), undeclared=undeclared, vanished=vanished, suspect_times=suspects)
+
+    def to_json(self) -> dict[str, Any]:
+        """Omit an empty `suspect_times`, which the processes of earlier releases could not read."""
+        return {name: value for name, value in asdict(self).items() if value or name != "suspect_times"}
 
     @property
     def has_findings(self) -> bool:
-        return bool(self.undeclared_count or self.vanished)
+        return bool(self.undeclared_count or self.vanished or self.suspect_times)
 
     @property
     def columns(self) -> str:
@@ -94,6 +112,21 @@ class Drift:
                 "Topic(ignored_fields=…) if the field is optional"
             )
 
+    def describe_suspect_times(self) -> Iterator[str]:
+        for each in self.suspect_times:
+            if each.unit:
+                yield (
+                    f"column {each.column} of topic {self.topic} has times in 1970, which would be near their Kafka "
+                    f"timestamps as {each.unit}. Declare timestamp({each.unit}) and replay the loaded transactions, or "
+                    "set Topic(ignored_fields=…) if the times are right"
+                )
+            else:
+                yield (
+                    f"column {each.column} of topic {self.topic} has timestamps without a zone, which are read as UTC "
+                    f'but decide dates in {each.timezone}. If they are local times, set timezone="{each.timezone}" in '
+                    'the format and replay the loaded transactions. Otherwise set timezone="UTC" there'
+                )
+
 
 def rename_advice(field: str) -> str:
     """Return the remedy for a declared field that the records have under another name."""
@@ -124,6 +157,7 @@ def _add(first: Drift, second: Drift) -> Drift:
         tuple(
             replace(each, rows=each.rows + lacking[each.column]) for each in first.vanished if each.column in lacking
         ),
+        tuple(dict.fromkeys((*first.suspect_times, *second.suspect_times))),
     )
 
 

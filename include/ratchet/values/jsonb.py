@@ -13,6 +13,7 @@ from ratchet.values.unfit import Unfit, excerpt
 
 _PLAIN = re.compile(r"-?[0-9]+(\.[0-9]+)?")
 _EXPONENT = re.compile(r"[eE]([-+]?[0-9]{1,20})[0-9]*$")
+_NUL_OR_BACKSLASH = re.compile(r"\\(u0000|\\)")
 _LARGEST_EXPONENT = (2**31 - 1) // 2
 """PostgreSQL reads no exponent from here on, not even of a zero."""
 _WHOLE_DIGITS, _DECIMALS = 131_072, 16_383
@@ -52,6 +53,12 @@ def canonical(text: str) -> str:
     JSON.
     """
     return written(parsed(text))
+
+
+def replace_nul(text: str, replacement: str) -> str:
+    """Replace U+0000 in the names and strings of a JSON text."""
+    escaped = _quote(replacement)[1:-1]
+    return _NUL_OR_BACKSLASH.sub(lambda match: escaped if match[1] == "u0000" else match[0], text)
 
 
 def parsed(text: str) -> Document:

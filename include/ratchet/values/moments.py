@@ -6,7 +6,8 @@ import re
 from datetime import date
 from decimal import Context, Decimal, InvalidOperation
 
-from ratchet.spec.types import MICROS, Unit
+from ratchet.spec.types import MICROS, LocalZone, Unit
+from ratchet.values.local_times import to_instant
 
 _ZONE = r"(?:[Zz]|([+-])(\d\d)(?::?(\d\d)(?::?(\d\d))?)?)(?:\[[A-Za-z0-9_+/:-]+\])?"
 _MOMENT = re.compile(
@@ -23,8 +24,8 @@ EARLIEST = (date(1, 1, 1).toordinal() - _EPOCH) * 86_400_000_000
 AFTER_LATEST = (date(9999, 12, 31).toordinal() + 1 - _EPOCH) * 86_400_000_000
 
 
-def moment(text: str) -> tuple[int, bool]:
-    """(microseconds since 1970, whether digits were cut) of an ISO 8601 text; UTC where it names no zone.
+def moment(text: str, local: LocalZone | None = None) -> tuple[int, bool]:
+    """(microseconds since 1970, whether digits were cut) of an ISO 8601 text; in `local` or UTC if it names no zone.
 
     Takes what Java, Python, Go, JavaScript and PostgreSQL write: `T` or a space; seconds may be left out, and have at
     most nine decimals; zones are `Z`, `+hh`, `+hhmm`, `+hh:mm` or `+hh:mm:ss`, and may have a region in brackets behind
@@ -42,7 +43,15 @@ def moment(text: str) -> tuple[int, bool]:
         if minutes > 59 or seconds > 59 or zone > _WIDEST_ZONE:
             raise ValueError(text)
         micros -= zone * 1_000_000 if sign == "+" else -zone * 1_000_000
+    elif local and text[-1].isdigit():
+        return to_instant(days * 86_400_000_000 + micros, local), cut
     return _within_years(days * 86_400_000_000 + micros), cut
+
+
+def lacks_zone(text: str) -> bool:
+    """Return whether the text has the form of a timestamp without a zone."""
+    found = _MOMENT.fullmatch(text)
+    return found is not None and text[-1].isdigit() and found[8] is None
 
 
 def moment_of_number(number: str, unit: Unit) -> tuple[int, bool]:

@@ -11,7 +11,7 @@ from pydantic import field_validator, model_validator
 from ratchet.errors import SpecError
 from ratchet.formats.avro.schema import reader_of, schema_of
 from ratchet.formats.binary import InvalidSchema
-from ratchet.formats.port import Decoder, Format, Use
+from ratchet.formats.port import BuiltInFormat, Decoder, Use
 from ratchet.spec.project import schema_file, spec_package
 from ratchet.spec.unwrap import FRAMINGS
 
@@ -21,7 +21,7 @@ _FILE = ".avsc"
 warnings.filterwarnings("ignore", 'Field name "schema" in "Avro" shadows', UserWarning)
 
 
-class Avro(Format, frozen=True):
+class Avro(BuiltInFormat, frozen=True):
     """Each value is one Avro record in the binary encoding. Undeclared fields are ignored.
 
     If the schema is not a record, declare a single column, which receives the whole value.
@@ -90,13 +90,14 @@ class Avro(Format, frozen=True):
         from ratchet.formats.registry.client import Registry
         from ratchet.formats.registry.framing import Framing
 
+        columns = self._for_decoder(self.written, use)
         if self.registry is not None:
             registry = Registry.of(self.registry, use)
             framing = Framing(use.part, "BINARY")
-            return AvroDecoder(self.written, RegisteredSchemas(registry, framing, self.schema, self.written))
+            return AvroDecoder(columns, RegisteredSchemas(registry, framing, self.schema, columns))
         assert self.schema is not None, "one of the two is there"
         try:
-            return AvroDecoder(self.written, OneSchema(SchemaReader(schema_of(self.schema), None, self.written)))
+            return AvroDecoder(columns, OneSchema(SchemaReader(schema_of(self.schema), None, columns)))
         except InvalidSchema as error:
             raise SpecError(f"Avro.schema: {error}") from None
 

@@ -125,7 +125,7 @@ class _Inferrer:
             return Decimal(precision, scale)
         known = _LOGICAL.get((kind, str(logical)))
         if str(logical).startswith("local-timestamp") and known:
-            self._builder.remark(path, "it has no time zone and is read as UTC")
+            self._builder.remark(path, "it has no time zone and is read as UTC, unless the format sets timezone")
         elif str(logical).endswith("timestamp-nanos"):
             self._builder.remark(
                 path, "it holds nanoseconds since 1970; timestamp(nanos) would truncate them to microseconds"

@@ -9,6 +9,7 @@ from pydantic import Field, InstanceOf, SerializeAsAny, model_validator
 
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.columns import Column, FieldPath, parse_columns
+from ratchet.spec.format_options import DEFAULTS, FormatOptions
 from ratchet.spec.source import DeclaredFormat, Location
 
 _ATTRIBUTE = re.compile("[a-z0-9]+")
@@ -30,6 +31,13 @@ class CloudEvents(Format, frozen=True):
     """
     data: SerializeAsAny[InstanceOf[DeclaredFormat]] | None = None
     """The format of the event data, which declares its own columns. If omitted, the data is ignored."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _options_belong_to_data(cls, given: dict[str, object]) -> dict[str, object]:
+        for name in (name for name in DEFAULTS if name in given and name not in cls.model_fields):
+            raise ValueError(f"{name}: set it in the format of the data, as in data=Json(…, {name}=…)")
+        return given
 
     @model_validator(mode="after")
     def _columns_are_attributes(self) -> CloudEvents:
@@ -88,7 +96,7 @@ class CloudEvents(Format, frozen=True):
         from ratchet.formats.cloudevents.decoder import CloudEventsDecoder
         from ratchet.formats.unwrapping import decoder_of
 
+        data = None if self.data is None else decoder_of(self.data, use)
+        replacement = self.data.nul_replacement if isinstance(self.data, FormatOptions) else None
         # Headers describe only the value, so a key is always read in structured mode.
-        return CloudEventsDecoder(
-            self.attributes, None if self.data is None else decoder_of(self.data, use), by_headers=use.part == "value"
-        )
+        return CloudEventsDecoder(self.attributes, data, by_headers=use.part == "value", nul_replacement=replacement)

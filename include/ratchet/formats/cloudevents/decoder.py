@@ -31,7 +31,7 @@ from ratchet.formats.json.decoder import JsonDecoder
 from ratchet.formats.json.paths import paths_of
 from ratchet.formats.port import Decoded, Decoder, NoRow
 from ratchet.spec.columns import Column
-from ratchet.spec.types import BINARY, STRING
+from ratchet.spec.types import BINARY, STRING, String
 from ratchet.values.arrow import arrow_schema
 from ratchet.values.unfit import Unfit, excerpt
 
@@ -76,7 +76,10 @@ class _Part:
 class CloudEventsDecoder:
     """Decodes the attributes, and delegates the data to the decoder of its format."""
 
-    def __init__(self, attributes: tuple[Column, ...], data: Decoder | None, *, by_headers: bool):
+    def __init__(
+        self, attributes: tuple[Column, ...], data: Decoder | None, *, by_headers: bool, nul_replacement: str | None
+    ):
+        self._text_data = String(nul_replacement=nul_replacement)
         self._attributes = attributes
         self._data = data
         self._by_headers = by_headers
@@ -149,7 +152,8 @@ class CloudEventsDecoder:
                     if not attributes[name]:
                         raise NoRow(f"the value: found no attribute {name}, wanted {_ALL}")
                 _check_version(attributes["specversion"] or "")
-                data[number] = None if self._data is None else _structured_data(members, attributes["datacontenttype"])
+                content = attributes["datacontenttype"]
+                data[number] = None if self._data is None else _structured_data(members, content, self._text_data)
             except NoRow as reason:
                 errors[number] = str(reason)
 
@@ -304,9 +308,9 @@ def _text(members: Mapping[str, Raw], name: str) -> str | None:
     return _characters(raw, f"the attribute {name}")
 
 
-def _characters(raw: bytes, what: str) -> str:
+def _characters(raw: bytes, what: str, kind: String = STRING) -> str:
     try:
-        result = Cells().of_json(STRING, raw)
+        result = Cells().of_json(kind, raw)
     except (Unfit, msgspec.MsgspecError):
         raise NoRow(f"the value: found {excerpt(raw)} as {what}, wanted a text") from None
     return str(result)
@@ -317,7 +321,7 @@ def _media_type(text: str) -> str:
     return text.partition(";")[0].strip().lower()
 
 
-def _structured_data(members: Mapping[str, Raw], content: str | None) -> bytes | None:
+def _structured_data(members: Mapping[str, Raw], content: str | None, text: String) -> bytes | None:
     """Return a structured event's data, if any. Raises NoRow if it violates the JSON event format."""
     plain, coded = (bytes(members.get(name, NULL_RAW)) for name in ("data", "data_base64"))
     if coded != NULL:
@@ -336,4 +340,4 @@ def _structured_data(members: Mapping[str, Raw], content: str | None) -> bytes |
         return plain
     if plain[:1] != b'"':
         raise NoRow(f"the value: found {excerpt(plain)} as data of {excerpt(media)}, wanted a text")
-    return _characters(plain, "data").encode()
+    return _characters(plain, "data", text).encode()

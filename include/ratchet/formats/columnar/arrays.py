@@ -65,7 +65,7 @@ def epoch_timestamps(kind: Timestamp, cells: list[int | None]) -> Vector:
     return convert_each(kind, cells, lambda reader, number: reader.of_text(kind, str(number).encode()))
 
 
-def parse_timestamps(texts: pa.Array, strict: bool) -> Vector:
+def parse_timestamps(kind: Timestamp, texts: pa.Array) -> Vector:
     """Parse timestamps with Arrow if all have a common layout, and otherwise one by one."""
     if _has_common_layout(texts):
         for unit in ("us", "ns"):
@@ -73,8 +73,7 @@ def parse_timestamps(texts: pa.Array, strict: bool) -> Vector:
                 parsed = texts.cast(pa.timestamp(unit, "UTC"))
             except pa.ArrowInvalid:
                 continue
-            return _truncate(parsed, texts, unit, strict)
-    kind = Timestamp(None, strict)
+            return _truncate(parsed, texts, unit, kind.strict)
     return convert_each(kind, texts.to_pylist(), lambda reader, text: reader.of_text(kind, text.encode()))
 
 

@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 
 from ratchet.formats import object_columns
 from ratchet.formats.columnar.arrays import Rows, Vector
+from ratchet.formats.columnar.local_times import to_instants
 from ratchet.formats.columnar.utf8 import gather
 from ratchet.formats.object_columns import ObjectColumns
 from ratchet.formats.port import Decoded, NoRow
@@ -202,7 +203,8 @@ def column(kind: Type, array: pa.Array) -> Vector:
             zeros = pc.match_substring(array, "\x00").fill_null(False).to_numpy(zero_copy_only=False)
             return Vector(array, np.flatnonzero(zeros), _NONE)
         case Timestamp() if pa.types.is_timestamp(array.type):
-            return Vector(array.cast(arrow_type(kind)), _NONE, _NONE)
+            result = Vector(array.cast(arrow_type(kind)), _NONE, _NONE)
+            return to_instants(result, kind.zone, array.is_valid()) if kind.zone and not array.type.tz else result
         case Floating(64) if pa.types.is_floating(array.type):
             return Vector(array.cast(pa.float64()), _NONE, _NONE)
         case Floating(32) | Boolean() | Binary() | Date() if array.type == arrow_type(kind):

@@ -90,8 +90,8 @@ def _vectorized(kind: Type, texts: pa.StringArray) -> Vector | None:
                 pc.or_(*(pc.equal(lower, text) for text in spellings)) for spellings in (TRUE_TEXTS, FALSE_TEXTS)
             )
             return Vector(true, _where(pc.invert(pc.or_(true, false))), _NONE)
-        case Timestamp(None, strict):
-            return parse_timestamps(texts, strict)
+        case Timestamp(None, _):
+            return parse_timestamps(kind, texts)
         case Timestamp() if pc.all(pc.match_substring_regex(texts, _INTEGER)).as_py():
             return epoch_timestamps(kind, texts.cast(pa.int64()).to_pylist())
         case Date() if pc.all(pc.match_substring_regex(texts, _DAY)).as_py():

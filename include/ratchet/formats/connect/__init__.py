@@ -8,12 +8,12 @@ from pydantic import Field, field_validator, model_validator
 
 from ratchet.formats.connect.config import PLACEHOLDER, Binaries, Decimals, Infinity, Settings, Times
 from ratchet.formats.document import check_document, document_columns, with_document_path
-from ratchet.formats.port import Decoder, Format, Use
+from ratchet.formats.port import BuiltInFormat, Decoder, Use
 from ratchet.spec.columns import Column
 from ratchet.spec.declaration import optional_column_list
 
 
-class KafkaConnect(Format, frozen=True):
+class KafkaConnect(BuiltInFormat, frozen=True):
     """Records written by a Kafka Connect converter: JSON with or without an embedded schema, or Avro with a registry.
 
     Use it for JDBC sources, for change events flattened by `ExtractNewRecordState`, and for Debezium's keys.
@@ -81,5 +81,5 @@ class KafkaConnect(Format, frozen=True):
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.connect.decoder import ConnectDecoder
 
-        columns = with_document_path(self.document, self.written)
+        columns = self._for_decoder(with_document_path(self.document, self.written), use)
         return ConnectDecoder(columns, Settings.of(self), use, self.registry, self.deleted)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -17,8 +18,10 @@ from ratchet.formats.json.paths import path_of, paths_of
 from ratchet.formats.objects import shown
 from ratchet.formats.port import Decoded, NoRow, Use
 from ratchet.spec.columns import Column
+from ratchet.spec.types import Timestamp
 
 WANTED = "one Kafka Connect record"
+_EVENT_TIME = re.compile(r"__(source_)?ts_[mun]s")
 _TRUE, _FALSE = (True, "true"), (False, "false")
 
 
@@ -39,6 +42,7 @@ class ConnectDecoder:
         self._names = {name for names in self._fields for name in names}
         self._documents = {column.name for column in columns if not path_of(column)}
         self._parse = parser(registry, use, WANTED)
+        columns = tuple(map(_without_zone_if_metadata, columns))
         self._rows = ConnectColumns(columns, WANTED, settings, use.deletions if deleted else None, (), self._documents)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
@@ -81,3 +85,10 @@ class ConnectDecoder:
         if payload.get("__deleted") in _TRUE and "__deleted" not in self._names:
             return NoRow('the value: found a deletion, wanted a row; set deleted="__deleted", or declare that field')
         return record
+
+
+def _without_zone_if_metadata(column: Column) -> Column:
+    """`ExtractNewRecordState` adds fields such as `__source_ts_ms`, which are instants."""
+    if isinstance(column.type, Timestamp) and _EVENT_TIME.fullmatch(path_of(column)[0]):
+        return replace(column, type=replace(column.type, zone=None))
+    return column

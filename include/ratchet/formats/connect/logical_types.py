@@ -9,6 +9,7 @@ import math
 import re
 from base64 import b64decode
 from dataclasses import dataclass
+from datetime import datetime
 from decimal import Decimal as Exact
 from typing import Any
 
@@ -73,6 +74,10 @@ class Converter:
     def _infinity(self) -> Infinity:
         return self.settings.infinity if self.settings else "dead_letter"
 
+    def _is_local(self, kind: Type, schema: Schema) -> bool:
+        has_zone = isinstance(kind, types.Timestamp) and kind.zone is not None
+        return has_zone and schema.is_local(from_connector=self.settings is not None)
+
     def _logical(self, kind: Type, value: Any, schema: Schema) -> Any:
         match schema.logical, kind:
             case "decimal", types.Binary() if isinstance(value, str):
@@ -88,7 +93,7 @@ class Converter:
             case (("duration" | "year"), types.Json()):
                 return value
             case str(logical), types.Date() | types.Time() | types.Timestamp() | types.Json() if _is_encoded(value):
-                return read_temporal(kind, logical, schema.unit, value, self._infinity)
+                return read_temporal(kind, logical, schema.unit, value, self._infinity, self._is_local(kind, schema))
             case _:
                 # A numeric or string column keeps a temporal value as it was sent.
                 return value
@@ -138,7 +143,11 @@ class Converter:
                 raise Unfit(f"{shown(value)} of the unknown type {shown(schema.name)}", kind)
             case ((types.Date() | types.Time() | types.Timestamp()), _) if _is_encoded(value):
                 unit = kind.unit if isinstance(kind, types.Timestamp) else settings.times
-                return read_temporal(kind, TEMPORAL[type(kind)], unit, value, settings.infinity)
+                # Debezium sends timestamps with a zone as text, and the others as numbers.
+                is_local = not schema.type and isinstance(value, int)
+                return read_temporal(kind, TEMPORAL[type(kind)], unit, value, settings.infinity, is_local)
+            case types.Timestamp(), datetime() if self._is_local(kind, schema):
+                return value.replace(tzinfo=None)
             case ((types.Binary() | types.Uuid()), str()) if schema.type == "bytes":
                 return _base64(kind, value)
             case types.Binary(), str():

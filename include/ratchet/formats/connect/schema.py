@@ -40,6 +40,7 @@ _LOGICAL: dict[str, tuple[str, Unit | None]] = {
     f"{_DATA}Bits": ("bits", None),
     f"{_DATA}Json": ("json", None),
 }
+_LOCAL = {f"{_TIME}{prefix}Timestamp" for prefix in ("", "Micro", "Nano", "Iso")}
 _COMPLEX = ("record", "error", "array", "map", "enum", "fixed")
 _HOLDERS = {int: ("int32", "int64"), str: ("string", "enum"), list: ("array",), dict: ("struct", "map")}
 _AVRO_TYPES = {"record": "struct", "error": "struct", "int": "int32", "long": "int64", "fixed": "bytes"}
@@ -68,6 +69,15 @@ class Schema:
 
     def __post_init__(self) -> None:
         self.logical, self.unit = _LOGICAL.get(self.name, (None, None))
+
+    def is_local(self, *, from_connector: bool) -> bool:
+        """Return whether the type presents a clock's reading as if it were UTC.
+
+        Connectors use Kafka Connect's own Timestamp, which is `timestamp-millis` in Avro, for columns without a zone.
+        """
+        if self.name in _LOCAL:
+            return self.avro_logical != "timestamp-nanos"
+        return from_connector and (self.name == f"{_CONNECT}Timestamp" or self.avro_logical == "timestamp-millis")
 
     def at(self, path: Iterable[str]) -> Schema:
         """Return the schema of a nested field, or UNKNOWN."""

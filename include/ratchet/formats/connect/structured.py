@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ratchet.spec.types import Type
+from ratchet.spec.types import Timestamp, Type
 from ratchet.values.unfit import Unfit
 
 _DATE, _TIME = ("year", "month", "day"), ("hour", "minute", "second", "nanos")
@@ -37,7 +37,8 @@ def iso_text(kind: Type, logical: str, value: Mapping[str, Any]) -> str:
     else:
         time = f"{hour:02}:{minute:02}:{second:02}"
     date, time = f"{year:04}-{month:02}-{day:02}", f"{time}.{nanos:09}"
-    zone = ("-" if offset < 0 else "+") + _clock(abs(offset))
+    is_local = isinstance(kind, Timestamp) and kind.zone and value.get("offsetSeconds") is None
+    zone = "" if is_local else ("-" if offset < 0 else "+") + _clock(abs(offset))
     return {"date": date, "time": time, "timestamp": f"{date}T{time}{zone}"}[logical]
 
 

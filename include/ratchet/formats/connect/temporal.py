@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from datetime import UTC, date, datetime, time, timedelta
 
+from ratchet.formats.cells import unfit_time
 from ratchet.formats.connect.config import Infinity
 from ratchet.formats.nanoseconds import NanoDatetime
 from ratchet.formats.objects import shown
 from ratchet.spec.types import MICROS, Date, Json, Time, Timestamp, Type, Unit
+from ratchet.values.local_times import SkippedTime, to_instant
 from ratchet.values.moments import AFTER_LATEST, EARLIEST, moment
 from ratchet.values.unfit import Unfit
 
@@ -52,8 +54,14 @@ _WRAPPED_NANOS: dict[object, int] = {
 _OTHER_YEAR = re.compile(r"(-[0-9]+|\+?[0-9]{5,}|0000)-")
 
 
-def read_temporal(kind: Type, logical: str, unit: Unit | None, value: int | str, infinity: Infinity) -> object:
-    """Convert a value of a temporal logical type for a temporal or JSON column. Raises Unfit."""
+def read_temporal(
+    kind: Type, logical: str, unit: Unit | None, value: int | str, infinity: Infinity, is_local: bool = False
+) -> object:
+    """Convert a value of a temporal logical type for a temporal or JSON column. Raises Unfit.
+
+    `is_local` means that a timestamp is a clock's reading, although it is encoded as UTC.
+    """
+    zone = kind.zone if isinstance(kind, Timestamp) and (is_local or logical == "date") else None
     widens = logical == "date" and isinstance(kind, Timestamp)
     if not (isinstance(kind, Json) or widens or TEMPORAL[type(kind)] == logical):
         raise Unfit(f"{shown(value)}, a {logical} according to the record's schema", kind)
@@ -69,19 +77,25 @@ def read_temporal(kind: Type, logical: str, unit: Unit | None, value: int | str,
             raise Unfit(shown(value), _with_range(kind, logical, "json"))
         text = value if logical == "timestamp" else value.removesuffix("Z")
         text = f"{text}T00:00Z" if widens else text
+        text = text.removesuffix("Z") if zone else text
         return _parsed(kind, text) if isinstance(kind, Timestamp) and kind.unit else text
     try:
         if logical == "date":
             day = date(1970, 1, 1) + timedelta(value)
-            return datetime.combine(day, time(), UTC) if widens else day
+            return datetime.combine(day, time(), None if zone else UTC) if widens else day
         if unit is None:
             option = ": Debezium(…, times=…)" if logical == "time" else ", as timestamp(micros)"
             raise Unfit(shown(value), f"{kind}, whose unit is given{option}")
         numerator, denominator = MICROS[unit]
         seconds, nanos = divmod(value * numerator * 1000 // denominator, _SECOND)
         if logical == "timestamp":
+            if zone:
+                seconds, micros = divmod(to_instant(seconds * 10**6 + nanos // 1000, zone), 10**6)
+                nanos = micros * 1000 + nanos % 1000
             return NanoDatetime.of(seconds, nanos)
         return f"{time(seconds // 3600, seconds // 60 % 60, seconds % 60)}.{nanos:09}"
+    except SkippedTime as error:
+        raise unfit_time(shown(value), kind, error) from None
     except (OverflowError, ValueError):
         raise Unfit(shown(value), _with_range(kind, logical, "bigint")) from None
 
@@ -94,9 +108,9 @@ def _with_range(kind: Type, logical: str, alternative: str) -> str:
 def _parsed(kind: Timestamp, text: str) -> datetime:
     """Parse ISO 8601 text for a column that was declared with a unit."""
     try:
-        micros, truncated = moment(text)
-    except (OverflowError, ValueError):
-        raise Unfit(shown(text), kind) from None
+        micros, truncated = moment(text, kind.zone)
+    except (OverflowError, ValueError) as error:
+        raise unfit_time(shown(text), kind, error) from None
     # The column drops nanoseconds; one is enough to have the truncation counted or rejected.
     return NanoDatetime.of(*divmod(micros * 1000 + truncated, _SECOND))
 

@@ -15,4 +15,4 @@ class Csv(CsvConfig, frozen=True):
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.csv.decoder import CsvDecoder
 
-        return CsvDecoder(self)
+        return CsvDecoder(self, self._for_decoder(self.written, use))

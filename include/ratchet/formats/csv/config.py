@@ -6,12 +6,12 @@ from typing import ClassVar, Literal
 
 from pydantic import Field, field_validator, model_validator
 
-from ratchet.formats.port import Format
+from ratchet.formats.port import BuiltInFormat
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.source import Location
 
 
-class CsvConfig(Format, frozen=True):
+class CsvConfig(BuiltInFormat, frozen=True):
     """The fields of `Csv` and their validation."""
 
     reads_earlier_names: ClassVar[bool] = True

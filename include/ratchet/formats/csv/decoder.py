@@ -56,8 +56,8 @@ _MAX_NAMES = 100
 class CsvDecoder:
     """Decodes one row from each line."""
 
-    def __init__(self, declared: CsvConfig):
-        self.columns = declared.written
+    def __init__(self, declared: CsvConfig, columns: tuple[Column, ...]):
+        self.columns = columns
         self._lines = declared.rows == "lines"
         self._header, self._null = declared.header, declared.null
         self._schema = arrow_schema(self.columns)

@@ -8,12 +8,12 @@ from pydantic import Field, field_validator, model_validator
 
 from ratchet.formats.connect.config import PLACEHOLDER, Binaries, Decimals, Infinity, Settings, Times
 from ratchet.formats.document import check_document, document_columns, with_document_path
-from ratchet.formats.port import Decoder, Format, Use
+from ratchet.formats.port import BuiltInFormat, Decoder, Use
 from ratchet.spec.columns import Column, FieldPath, parse_columns
 from ratchet.spec.declaration import optional_column_list
 
 
-class Debezium(Format, frozen=True):
+class Debezium(BuiltInFormat, frozen=True):
     """Each value is a Debezium change event: JSON with or without an embedded schema, or Avro with a schema registry.
 
     Inserts, updates and snapshot reads produce the `after` row. A delete event deletes the `before` row. Tombstones and
@@ -118,4 +118,5 @@ class Debezium(Format, frozen=True):
         from ratchet.formats.debezium.decoder import DebeziumDecoder
 
         row = with_document_path(self.document, (*self.changing, *document_columns(self.document)))
-        return DebeziumDecoder(row, self.enveloping, Settings.of(self), use, self.registry)
+        row, envelope = self._for_decoder(row, use), self._for_decoder(self.enveloping, use)
+        return DebeziumDecoder(row, envelope, Settings.of(self), use, self.registry)

@@ -7,11 +7,11 @@ from typing import ClassVar, Literal
 from pydantic import model_validator
 
 from ratchet.formats.document import check_document, document_columns, with_document_path
-from ratchet.formats.port import Decoder, Format, Use
+from ratchet.formats.port import BuiltInFormat, Decoder, Use
 from ratchet.spec.columns import Column
 
 
-class Json(Format, frozen=True):
+class Json(BuiltInFormat, frozen=True):
     """Each value is JSON in UTF-8."""
 
     reads_earlier_names: ClassVar[bool] = True
@@ -64,7 +64,7 @@ class Json(Format, frozen=True):
         from ratchet.formats.json.decoder import JsonDecoder
         from ratchet.formats.json.guard import GuardedJson
 
-        columns = with_document_path(self.document, self.written)
+        columns = self._for_decoder(with_document_path(self.document, self.written), use)
         decoder = GuardedJson(JsonDecoder(columns, self.rows, self.quoted_numbers))
         if self.registry is None:
             return decoder

@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 
 from ratchet.formats.cells import Cells, ties
 from ratchet.formats.columnar.arrays import Rows, Vector, convert_each
+from ratchet.formats.columnar.local_times import lacks_zone, to_instants
 from ratchet.formats.columnar.scan import Data, gather_binary
 from ratchet.formats.json import scalars, scanner
 from ratchet.formats.json.keys import KeyTree, Spans
@@ -132,7 +133,11 @@ def _texts(kind: Type, data: Data, spans: Spans) -> Vector:
             return _vector(kind, states, scalars.decimals(text, offsets, states, values, precision, scale), values)
         case Timestamp():
             values = np.zeros(count, np.int64)
-            return _vector(kind, states, scalars.timestamps(text, offsets, states, values), values)
+            result = _vector(kind, states, scalars.timestamps(text, offsets, states, values), values)
+            if kind.zone is None:
+                return result
+            texts = pa.Array.from_buffers(pa.binary(), count, [None, pa.py_buffer(offsets), pa.py_buffer(text)])
+            return to_instants(result, kind.zone, lacks_zone(texts))
         case Date():
             values = np.zeros(count, np.int32)
             return _vector(kind, states, scalars.dates(text, offsets, states, values), values)

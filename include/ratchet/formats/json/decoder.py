@@ -33,6 +33,7 @@ from ratchet.formats.port import Decoded, NoRow
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Floating, Integer, Timestamp, Type
 from ratchet.values.arrow import arrow_schema
+from ratchet.values.remedies import probable_unit
 from ratchet.values.unfit import Unfit, excerpt
 
 if TYPE_CHECKING:
@@ -173,7 +174,7 @@ class _JsonCells(Cells):
         if isinstance(kind, Timestamp) and kind.unit is None:
             digits = raw.strip(b'"').partition(b".")[0]
             if digits.isdigit() and 9 <= len(digits) <= 20:
-                unit = ("seconds", "millis", "micros", "nanos")[len(digits) // 3 - 3]
+                unit = probable_unit(len(digits))
                 raise Unfit(excerpt(raw), f"{kind}; declare the unit of a number, probably timestamp({unit})")
         elif isinstance(kind, Integer | Floating | Timestamp) and _QUOTED_NUMBER.fullmatch(raw):
             if not self._quoted_numbers:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import ClassVar, Literal
 
-from ratchet.formats.port import Decoder, Format, Use
+from ratchet.formats.port import BuiltInFormat, Decoder, Use
 
 
-class MessagePack(Format, frozen=True):
+class MessagePack(BuiltInFormat, frozen=True):
     """Each value is one MessagePack map with string keys. Undeclared fields are ignored."""
 
     reads_earlier_names: ClassVar[bool] = True
@@ -20,4 +20,4 @@ class MessagePack(Format, frozen=True):
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.messagepack.decoder import MessagePackDecoder
 
-        return MessagePackDecoder(self.written)
+        return MessagePackDecoder(self._for_decoder(self.written, use))

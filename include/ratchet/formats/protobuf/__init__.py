@@ -9,7 +9,7 @@ from typing import ClassVar, Literal
 from pydantic import field_validator, model_validator
 
 from ratchet.formats.binary import InvalidSchema
-from ratchet.formats.port import Decoder, Format, Use
+from ratchet.formats.port import BuiltInFormat, Decoder, Use
 from ratchet.formats.protobuf.routes import UnresolvedPath, route_of
 from ratchet.formats.protobuf.schema import from_file, from_text, schema_of
 from ratchet.spec.columns import FieldPath
@@ -22,7 +22,7 @@ _NO_NAME = re.compile(r"[;{\s]")
 warnings.filterwarnings("ignore", 'Field name "schema" in "Protobuf" shadows', UserWarning)
 
 
-class Protobuf(Format, frozen=True):
+class Protobuf(BuiltInFormat, frozen=True):
     """Each value is one Protobuf message. Undeclared and unknown fields are ignored."""
 
     ratchet_extra: ClassVar[str | None] = "protobuf"
@@ -97,13 +97,14 @@ class Protobuf(Format, frozen=True):
         from ratchet.formats.protobuf.framing import MessageFraming
         from ratchet.formats.registry.client import Registry
 
+        columns = self._for_decoder(self.written, use)
         if self.registry is not None:
             registry = Registry.of(self.registry, use)
-            known = RegisteredMessages(registry, MessageFraming(use.part), self.message, self.written)
-            return ProtobufDecoder(self.written, known)
+            known = RegisteredMessages(registry, MessageFraming(use.part), self.message, columns)
+            return ProtobufDecoder(columns, known)
         assert self.schema is not None and self.message is not None, "both are there"
         message = schema_of(self.schema).message(self.message)
-        return ProtobufDecoder(self.written, OneSchema(MessageReader(message, self.written)))
+        return ProtobufDecoder(columns, OneSchema(MessageReader(message, columns)))
 
 
 def _load_schema_file(name: str) -> str:

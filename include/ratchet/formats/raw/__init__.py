@@ -6,13 +6,13 @@ from typing import Literal
 
 from pydantic import field_validator
 
-from ratchet.formats.port import Decoder, Format, Use
+from ratchet.formats.port import BuiltInFormat, Decoder, Use
 from ratchet.spec.columns import Column, FieldPath, parse_columns
 from ratchet.spec.source import WHOLE, Location
 from ratchet.spec.types import Binary
 
 
-class Text(Format, frozen=True):
+class Text(BuiltInFormat, frozen=True):
     """Each value is UTF-8 text, parsed as a single column.
 
     Examples are `Text("line string")` and `Text("degrees double")`.
@@ -37,10 +37,10 @@ class Text(Format, frozen=True):
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.raw.decoder import RawDecoder
 
-        return RawDecoder(self.written)
+        return RawDecoder(self._for_decoder(self.written, use))
 
 
-class Bytes(Format, frozen=True):
+class Bytes(BuiltInFormat, frozen=True):
     """Each value is copied unchanged to a single column, as in `Bytes("payload binary")`. Any bytes are valid."""
 
     kind: Literal["bytes"] = "bytes"
@@ -62,7 +62,7 @@ class Bytes(Format, frozen=True):
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.raw.decoder import RawDecoder
 
-        return RawDecoder(self.written)
+        return RawDecoder(self._for_decoder(self.written, use))
 
 
 def _value_column(columns: str, example: str) -> Column:

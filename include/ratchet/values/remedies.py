@@ -1,0 +1,51 @@
+"""Remedies for dead letters, derived from their reasons.
+
+A stored reason is part of its transaction's checksum and cannot change, so a remedy is added when it is shown.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from ratchet.spec.types import Unit
+
+_NUL_REMEDY = (
+    'PostgreSQL cannot store U+0000. Set nul_replacement="\\ufffd" in {} to replace it, or nul_replacement="" to '
+    "remove it"
+)
+_CELL = re.compile(r"(key )?(?:row \d+, )?column (\w+).*?: found (.*), wanted (.*)", re.DOTALL)
+_NUL = ("text with U+0000", "a header's name with U+0000")
+_EPOCH_NUMBER = re.compile(r'"?([0-9]{9,20})(\.[0-9]+)?"?')
+_WITH_UNIT = re.compile(r"timestamp\((\w+)\)( strict)?(; the value is outside .*)?")
+_QUOTED_BASE64 = re.compile(r'"(?![0-9]+")(?=.{4,24}")([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?"')
+_DECIMAL = re.compile(r"decimal\(\d+,\d+\)")
+
+
+def probable_unit(digits: int) -> Unit:
+    """Return the unit in which a recent time has 9 to 20 digits."""
+    return ("seconds", "millis", "micros", "nanos")[digits // 3 - 3]
+
+
+def remedy_for(reason: str) -> str | None:
+    """Return a change of the spec that would probably make a dead letter readable."""
+    if not (match := _CELL.fullmatch(reason)):
+        return None
+    is_key, column, found, wanted = match.groups()
+    if found in _NUL:
+        return _NUL_REMEDY.format("the key's format, which is Text(…) for a plain key," if is_key else "the format")
+    if (number := _EPOCH_NUMBER.fullmatch(found)) and (declared := _WITH_UNIT.fullmatch(wanted)):
+        unit = probable_unit(len(number[1]))
+        if unit != declared[1]:
+            return f"The numbers in column {column} are probably not {declared[1]}. Declare timestamp({unit})"
+    if _DECIMAL.fullmatch(wanted) and _QUOTED_BASE64.fullmatch(found):
+        return (
+            f"Column {column} may have Kafka Connect's base64 decimals. If so, read them with KafkaConnect(…) in place "
+            "of Json(…), and declare the source's scale"
+        )
+    return None
+
+
+def remedies_for(reasons: Iterable[str]) -> list[str]:
+    """Return the distinct remedies of several dead letters."""
+    return list(dict.fromkeys(filter(None, map(remedy_for, reasons))))
