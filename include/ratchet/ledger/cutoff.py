@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime, timedelta
+from zoneinfo import ZoneInfo
+
+from ratchet.spec.periods import Periods
 
 LATE = "late for a closed period"
 """Begins the error of a late record. `release --late` finds stored dead letters by this text, so it cannot change."""
@@ -12,19 +15,37 @@ LATE = "late for a closed period"
 
 @dataclass(frozen=True)
 class Cutoff:
-    """A record is late if its `column` is before `time`."""
+    """A record is late if its `column` is before `time`, or is a date before `day`.
+
+    The day is stored, because the periods' time zone can change before a replay.
+    """
 
     column: str
     time: datetime
+    day: date
+
+    @classmethod
+    def of(cls, close: Periods, pipeline_timezone: str, time: datetime) -> Cutoff:
+        return cls(close.column, time, time.astimezone(ZoneInfo(close.calendar(pipeline_timezone).timezone)).date())
 
     @classmethod
     def from_json(cls, stored: Mapping[str, str] | None) -> Cutoff | None:
-        return cls(stored["column"], datetime.fromisoformat(stored["time"])) if stored else None
+        if not stored:
+            return None
+        time = datetime.fromisoformat(stored["time"])
+        # Earlier releases stored no day. The nearest midnight in UTC gives it for offsets of up to 12 hours.
+        day = date.fromisoformat(stored["day"]) if "day" in stored else (time + timedelta(hours=12)).date()
+        return cls(stored["column"], time, day)
 
     def to_json(self) -> dict[str, str]:
-        return {"column": self.column, "time": self.time.astimezone(UTC).isoformat()}
+        return {"column": self.column, "time": self.time.astimezone(UTC).isoformat(), "day": self.day.isoformat()}
 
     @property
     def error(self) -> str:
         """The reason in a late record's dead letter, which contains none of its values."""
         return f"{LATE}: column {self.column} is before {self.time.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+    @property
+    def date_error(self) -> str:
+        """The same for a date column."""
+        return f"{LATE}: column {self.column} is before {self.day}"

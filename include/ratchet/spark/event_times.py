@@ -10,6 +10,7 @@ import pyarrow as pa
 
 from ratchet.formats.envelope import Opened
 from ratchet.spec.event_time import EventColumn
+from ratchet.spec.periods import Periods
 from ratchet.values.time_spans import DAY, Spans, from_micros, merged, midnight, to_micros
 
 
@@ -26,9 +27,15 @@ def event_spans(opened: Opened, column: EventColumn) -> Spans:
     return merged(span for array in arrays if len(array) for span in _spans(array, column.timezone))
 
 
-def period_spans(opened: Opened, column: str) -> Spans:
-    """Return the spans of a timestamp column that has no nulls, without the batch's dead letters."""
-    return merged(_spans(opened.rows.column(column), "UTC")) if opened.rows.num_rows else ()
+def period_spans(opened: Opened, close: Periods) -> Spans:
+    """Return the spans of the periods' column, which has no nulls, without the batch's dead letters."""
+    return merged(_spans(opened.rows.column(close.column), close.timezone or "UTC")) if opened.rows.num_rows else ()
+
+
+def date_zones(column: EventColumn | None, close: Periods | None) -> dict[str, str]:
+    """Map the columns that decide a pipeline's dates to the zones of those dates, unless that is UTC."""
+    zones = ((column.name, column.timezone) if column else None, (close.column, close.timezone) if close else None)
+    return {name: zone for name, zone in filter(None, zones) if zone and zone != "UTC"}
 
 
 def _spans(array: pa.Array, timezone: str) -> list[tuple[int, int]]:

@@ -24,6 +24,7 @@ from ratchet.source.kept.writer import ChunkWriter
 from ratchet.source.letters import Letters
 from ratchet.source.port import Origin
 from ratchet.source.properties import check_for_spark, unfit_for_columnar
+from ratchet.spark.event_times import date_zones
 from ratchet.spark.kept_schemas import with_kept_schemas
 from ratchet.spark.late import reject_late
 from ratchet.spark.losses.comparison import Comparison
@@ -103,7 +104,7 @@ class Intake:
             routes={branch.source.title: cls.of(branch, topics, servers, None) for branch in branches},
             has_transform=spec.transform is not None,
             event_column=spec.event_column,
-            close=spec.close,
+            close=spec.close and spec.close.in_pipeline(spec.timezone),
             sinks=tuple(sink for sink in sinks_of(spec) if sink.name != DEAD_LETTERS),
         )
 
@@ -282,6 +283,7 @@ class Intake:
             was_committed=self.was_committed,
             repeat_value=self.repeat_value,
             key_digits=may_merge_times(self.topic, self.sinks, has_transform=self.has_transform),
+            date_zones=date_zones(self.event_column, self.close),
         )
 
 

@@ -17,13 +17,14 @@ def reject_late(opened: Opened, cutoff: Cutoff | None) -> Opened:
     if cutoff is None or not opened.rows.num_rows:
         return opened
     times = opened.rows.column(cutoff.column)
-    is_late = pc.less(times, pa.scalar(cutoff.time, times.type)).to_numpy(zero_copy_only=False)
+    limit, error = (cutoff.day, cutoff.date_error) if pa.types.is_date(times.type) else (cutoff.time, cutoff.error)
+    is_late = pc.less(times, pa.scalar(limit, times.type)).to_numpy(zero_copy_only=False)
     if not is_late.any():
         return opened
     is_first = opened.rows.column("_n").to_numpy() == 0
     records = np.cumsum(is_first)
     rejected = np.isin(records, records[is_late])
     late = opened.rows.select(opened.dead.schema.names[:-1]).filter(pa.array(rejected & is_first))
-    late = late.append_column("error", pa.array([cutoff.error] * late.num_rows, pa.string()))
+    late = late.append_column("error", pa.array([error] * late.num_rows, pa.string()))
     dead = pa.concat_batches([opened.dead, late]).sort_by([("_partition", "ascending"), ("_offset", "ascending")])
     return replace(opened, rows=opened.rows.filter(pa.array(~rejected)), dead=dead)

@@ -58,7 +58,7 @@ class Tally:
 
     @property
     def stored_drift(self) -> tuple[dict[str, Any], ...]:
-        return tuple(map(asdict, self.drift))
+        return tuple(each.to_json() for each in self.drift)
 
     @property
     def earliest(self) -> datetime | None:
@@ -105,9 +105,12 @@ class Tally:
             self.event_spans = merged([*self.event_spans, *event_spans(batch, column)])
 
     def add_period_times(self, batch: Opened, close: Periods | None) -> None:
-        """Record the times that assign a batch's rows to periods, once its late records are dead letters."""
+        """Record the times that assign a batch's rows to periods, once its late records are dead letters.
+
+        `close` comes from `Periods.in_pipeline`.
+        """
         if close:
-            self.period_spans = merged([*self.period_spans, *period_spans(batch, close.column)])
+            self.period_spans = merged([*self.period_spans, *period_spans(batch, close)])
 
     def lost(self, losses: Iterable[Loss]) -> None:
         self.losses = combine_losses([*self.losses, *losses])

@@ -13,7 +13,7 @@ from ratchet.spec.calendar import Calendar, check_time_zone
 from ratchet.spec.declaration import Declaration
 from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.source import Topic
-from ratchet.spec.types import Timestamp
+from ratchet.spec.types import Date, Timestamp
 
 PERIODS_DAG = "ratchet-periods"
 """No pipeline can have this name."""
@@ -25,7 +25,8 @@ class Periods(Declaration, frozen=True):
 
     column: str = Field(kw_only=False)
     """The source's `timestamp not null` column that assigns a record to its period, also with a unit such as
-    `timestamp(millis)`."""
+    `timestamp(millis)`. For days, weeks and months it can be a `date not null`, which is that day in the periods' zone.
+    """
     every: timedelta | Literal["day", "week", "month"]
     """A calendar day, a week from Monday, a month, or whole minutes that divide a day and are aligned with midnight."""
     lateness: Annotated[timedelta, Field(ge=timedelta(0), le=timedelta(days=3650))]
@@ -55,6 +56,10 @@ class Periods(Declaration, frozen=True):
             return Calendar(self.every, self.timezone or pipeline_timezone)
         return Calendar("day" if self.every == _DAY else str(self.every // _MINUTE), self.timezone or "UTC")
 
+    def in_pipeline(self, pipeline_timezone: str) -> Periods:
+        """Return these periods with the `timezone` that they have in a pipeline."""
+        return self.model_copy(update={"timezone": self.calendar(pipeline_timezone).timezone})
+
     def due_until(self, now: datetime, pipeline_timezone: str = "UTC") -> datetime:
         """Return the end of the last period whose lateness has passed."""
         return self.start_of(now.astimezone(UTC) - self.lateness, pipeline_timezone)
@@ -68,11 +73,14 @@ class Periods(Declaration, frozen=True):
         column = next((each for each in source.columns if each.name == self.column), None)
         if self.column == "_timestamp":
             yield 'the time must be a declared column. Declare "at timestamp not null from _timestamp", and use "at"'
-        elif column is None or not isinstance(column.type, Timestamp):
+        elif column is None or not isinstance(column.type, Timestamp | Date):
             yield (
-                f'every record needs a time. Declare "{self.column} timestamp not null" in the source, or '
-                f'"{self.column} timestamp(millis) not null" for a number of milliseconds'
+                f'every record needs a time. Declare "{self.column} timestamp not null" in the source, '
+                f'"{self.column} timestamp(millis) not null" for a number of milliseconds, or '
+                f'"{self.column} date not null" for a date'
             )
+        elif isinstance(column.type, Date) and isinstance(self.every, timedelta) and self.every < _DAY:
+            yield f'column {self.column!r} is a date, so no period can be shorter than a day. Set every="day"'
         elif column.nullable:
             yield f'every record needs a time. Declare "{self.column} {column.type} not null" in the source'
         if source.deletes:

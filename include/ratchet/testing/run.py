@@ -23,6 +23,7 @@ from ratchet.sinks.lookup import all_sinks_of, sink_of, sinks_of, totals_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.sinks.writer import check_own
+from ratchet.spark.event_times import date_zones
 from ratchet.spark.intake import Intake
 from ratchet.spark.late import reject_late
 from ratchet.spark.servers import Servers
@@ -85,7 +86,7 @@ def run(
     tally = Tally()
     if closed_until and not (spec.close and closed_until.tzinfo):
         raise ValueError("closed_until needs a time zone, and a spec with close=Periods(…).")
-    cutoff = Cutoff(spec.close.column, closed_until) if spec.close and closed_until else None
+    cutoff = Cutoff.of(spec.close, spec.timezone, closed_until) if spec.close and closed_until else None
     made = outputs_of(spec, given, txn_time, spark, endpoints or {}, tally=tally, cutoff=cutoff)
     ranges = [OffsetRange(name, of_line(n, 0), 0, len(given)) for n, name in enumerate(_topics(spec).names)]
     for name, table in made.items():
@@ -126,6 +127,7 @@ def outputs_of(
     if spec.routes:
         return _routed_outputs(spec, given, txn_time, endpoints, work, tally or Tally())
     key_required = any(sink.needs_key for sink in spec.sinks)
+    close = spec.close and spec.close.in_pipeline(spec.timezone)
     envelope = Envelope(
         spec.source,
         key_required=key_required,
@@ -136,6 +138,7 @@ def outputs_of(
         deletions=spec.deletion_columns,
         repeat_value=needs_value_in_every_row(spec),
         key_digits=may_merge_times(spec.source, spec.sinks, has_transform=spec.transform is not None),
+        date_zones=date_zones(spec.event_column, close),
     )
     opened = envelope.open(given)
     if tally is not None:
@@ -143,7 +146,7 @@ def outputs_of(
         tally.add_event_times(opened, spec.event_column)
     opened = reject_late(opened, work.cutoff if work else cutoff)
     if tally is not None:
-        tally.add_period_times(opened, spec.close)
+        tally.add_period_times(opened, close)
     if spark is None and spark_reason(spec):
         from ratchet.testing.frames import local_session
 

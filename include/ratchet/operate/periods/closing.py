@@ -55,7 +55,7 @@ def advance(
     if state.closed_until and until <= state.closed_until:
         return state
     if state.after_txid is None:
-        state = _cut_off(ledger, spec, state, Cutoff(spec.close.column, until), kafka_offsets)
+        state = _cut_off(ledger, spec, state, Cutoff.of(spec.close, spec.timezone, until), kafka_offsets)
     if state.after_txid is None:
         return state
     with ledger.begin() as conn:

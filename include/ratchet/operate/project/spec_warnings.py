@@ -73,7 +73,8 @@ def _period_warnings(spec: Pipeline) -> Iterator[str]:
             f'set every="day" to close local days, timezone="{spec.timezone}" to keep their length, or '
             'timezone="UTC" to keep them as they are. Closed periods stay closed.'
         )
-    if calendar.every.isdigit():
+    is_date = any(each.name == spec.close.column and isinstance(each.type, Date) for each in spec.source.columns)
+    if calendar.every.isdigit() or is_date:
         return
     for sink in (sink for sink in spec.sinks if isinstance(sink, Accumulate)):
         statement = _statement(spec, sink.of or sink.name)
