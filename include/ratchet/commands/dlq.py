@@ -68,6 +68,8 @@ def _format_dead_letters(counts: Counts, letters: Iterable[Letter], raw: bool) -
     yield table
     if any(LATE in reason.reason for reason in counts.reasons):
         yield f"run `ratchet release {counts.pipeline} --late --reason …` to load late records and restate the periods"
+    for remedy in dict.fromkeys(reason.remedy for reason in counts.reasons if reason.remedy):
+        yield f"{remedy}. Then deploy the spec and run `ratchet release {counts.pipeline} --reason …`"
     for letter in letters:
         position = f"{letter.topic}-{letter.partition} at {letter.offset}"
         yield f"{position}, transaction {letter.txid}: {escape_controls(letter.reason)}"

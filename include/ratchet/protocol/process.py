@@ -56,6 +56,7 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
         reported |= {column.name for column in spec.source.key_columns}
         vote = replace(vote, absent=tuple(each for each in vote.absent if each.column in reported))
     messages = [message for drift in reports for message in drift.describe_undeclared()]
+    messages += [message for drift in reports for message in drift.describe_suspect_times()]
     # A release reads only dead letters, which do not show that a field has vanished.
     if work.releases is None:
         # `absent` covers the vanished fields, unless the pipeline has routes.

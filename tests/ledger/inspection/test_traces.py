@@ -212,7 +212,7 @@ def test_letters_are_counted_by_reason_and_txid(with_letters):
     found = counts(with_letters, "line")
     assert (found.counted, found.is_all) == (40, True)
     assert [asdict(r) for r in found.reasons] == [
-        {"reason": reason, "letters": 20, "first_txid": 1, "last_txid": 2} for reason in ("even", "odd")
+        {"reason": reason, "letters": 20, "first_txid": 1, "last_txid": 2, "remedy": None} for reason in ("even", "odd")
     ]
     assert [(t.txid, t.letters) for t in found.transactions] == [(2, 20), (1, 20)]
     nothing = counts(with_letters, "unknown")

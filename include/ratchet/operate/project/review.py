@@ -18,10 +18,12 @@ from ratchet.ledger.work import counted
 from ratchet.operate.project.omissions import omitted_fields
 from ratchet.operate.project.suggestion import Suggestion
 from ratchet.operate.project.topic_sample import Sample
+from ratchet.operate.project.value_notes import value_notes
 from ratchet.spec.columns import RecordPart, parse_columns
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import shell_word
 from ratchet.values.endpoint import Endpoint
+from ratchet.values.remedies import remedies_for
 
 _MAX_REASONS = 10
 
@@ -92,6 +94,7 @@ def trial(spec: Pipeline, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoi
             repeat_value=False,
         )
         opened = envelope.open(sample)
+        notes = list(value_notes(spec.source, sample, opened.rows, endpoints))
     except RatchetError as error:
         return [f"the spec could not decode the sample: {error}"], True
     reasons = Counter[str](opened.dead.column("error").to_pylist())
@@ -103,4 +106,6 @@ def trial(spec: Pipeline, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoi
         lines.append(f"  no decoded record has a field for {', '.join(absent)}")
     if opened.cut:
         lines.append(f"  {counted(opened.cut, 'value')} would be truncated to microseconds")
+    suspects = opened.drift.describe_suspect_times() if opened.drift else ()
+    lines += [f"  {note}" for note in (*remedies_for(reasons), *suspects, *notes)]
     return lines, bool(reasons)

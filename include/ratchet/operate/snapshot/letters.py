@@ -18,6 +18,7 @@ from ratchet.ledger.schema import dead_letters, heads, replays, transactions
 from ratchet.ledger.topics import PER_TOPIC
 from ratchet.ledger.transactions import is_newest, is_unfinished
 from ratchet.ledger.work import counted
+from ratchet.values.remedies import remedy_for
 
 PAGE = 100
 """The default page size."""
@@ -45,6 +46,8 @@ class ByReason:
     letters: int
     first_txid: int
     last_txid: int
+    remedy: str | None = None
+    """A change of the spec that would probably make them readable."""
 
 
 @dataclass(frozen=True)
@@ -168,11 +171,12 @@ def counts(ledger: Ledger, pipeline: str) -> Counts:
         reasons = select(n.error, number, func.min(n.txid), func.max(n.txid)).group_by(n.error)
         by_txid = select(n.txid, number).group_by(n.txid)
         total = conn.execute(select(func.count()).select_from(newest)).scalar_one()
+        commonest = conn.execute(reasons.order_by(number.desc(), n.error).limit(GROUPS)).all()
         return Counts(
             pipeline,
             min(total, COUNTED),
             total <= COUNTED,
-            tuple(ByReason(*r) for r in conn.execute(reasons.order_by(number.desc(), n.error).limit(GROUPS))),
+            tuple(ByReason(*r, remedy=remedy_for(r.error)) for r in commonest),
             tuple(ByTransaction(*r) for r in conn.execute(by_txid.order_by(n.txid.desc()).limit(GROUPS))),
             _queued_releases(conn, pipeline),
             _running_releases(conn, pipeline),

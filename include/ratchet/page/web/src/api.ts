@@ -37,6 +37,7 @@ export interface Drift {
   topic: string; sampled: number; undeclared_count: number; escaped_columns: string;
   undeclared: { field: string; rows: number; column: string | null }[];
   vanished: { field: string; rows: number; column: string }[];
+  suspect_times: { column: string; unit: string | null; timezone: string | null }[];
 }
 export interface Periods { closed_until: string | null; closing_until: string | null; due_at: string | null; timezone: string }
 export interface Pipeline {
@@ -108,7 +109,7 @@ export interface Letter {
 export interface Letters { letters: Letter[]; next: string | null; withheld: boolean }
 export interface Counts {
   counted: number; is_all: boolean; may_move: boolean;
-  reasons: { reason: string; letters: number; first_txid: number; last_txid: number }[];
+  reasons: { reason: string; letters: number; first_txid: number; last_txid: number; remedy: string | null }[];
   transactions: { txid: number; letters: number }[]; going_on: number[];
   asked: { who: string; reason: string; error: string; transactions: number; first_txid: number; last_txid: number; at: string }[];
 }

@@ -60,6 +60,7 @@ export function LettersPage({ name, txid }: { name: string; txid: string | null 
           {reason !== null && (
             <p role="status" className="note row"><span>Filtered by reason ({number(chosen?.letters ?? 0)} of {number(counts.value.counted)}): {reason}</span> <button type="button" onClick={() => choose(null)}>Clear filter</button></p>
           )}
+          {[...new Set(counts.value.reasons.map((r) => r.remedy))].map((remedy) => remedy && <p key={remedy} className="note">{remedy}. Then deploy the spec and release the dead letters.</p>)}
           <h2>By reason</h2>
           <Table label="By reason" head={["Reason", "Records", "Transactions", "Actions"]} empty="No dead letters.">
             {counts.value.reasons.map((r) => (
