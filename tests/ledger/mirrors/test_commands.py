@@ -60,4 +60,4 @@ def test_status_names_the_release_that_ends_a_reload(table, ratchet):
     assert table.causes() == [] and table.values() == {2: 2}
     assert "DEAD LETTERS" not in ratchet("status")
     table.box.commit([Record(b"bad", {"id": 3}, topic="things")])
-    assert "DEAD LETTERS" in (status := ratchet("status")) and "ratchet release" not in status
+    assert "DEAD LETTERS" in (status := ratchet("status")) and "obsolete" not in status

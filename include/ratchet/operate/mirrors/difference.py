@@ -12,6 +12,7 @@ class DifferenceCause(StrEnum):
     TRUNCATED = "truncated"
     MISSED_DELETIONS = "missed_deletions"
     UNAVAILABLE_VALUE = "unavailable_value"
+    REJECTED_EVENT = "rejected_event"
     SHORTENED_KEY = "shortened_key"
     ADDED_COLUMN = "added_column"
     RENAMED_COLUMN = "renamed_column"

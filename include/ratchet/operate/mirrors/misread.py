@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from sqlalchemy import ColumnElement, Select, func, or_, select, tuple_
@@ -57,11 +57,14 @@ def lacks_events(mirror: Mirror, codes: Collection[str], spans: Spans, column: C
         of_line(mirror.topic_number, partition): Point(txid, offset)
         for partition, txid, offset in mirror.conn.execute(query.group_by(c.partition))
     }
-    if not last:
-        return False
+    return bool(last) and not is_superseded(mirror, last, is_read)
+
+
+def is_superseded(mirror: Mirror, last: Mapping[int, Point], is_read: IsRead) -> bool:
+    """Return whether a snapshot has followed these positions, and has left no row from before them."""
     snapshots = union([complete_snapshot(mirror, is_read) or {}, *mirror.sightings(Kind.UNBOUNDED_SNAPSHOT).values()])
     has_later_snapshot = any(span.last.txid > max(last.values()).txid for span in snapshots.values())
-    return not has_later_snapshot or bool(mirror.rows_before({p: last[p] for p in last.keys() & mirror.events.keys()}))
+    return has_later_snapshot and not mirror.rows_before({p: last[p] for p in last.keys() & mirror.events.keys()})
 
 
 def _txids(mirror: Mirror, codes: Collection[str], spans: Spans) -> Select[int]:

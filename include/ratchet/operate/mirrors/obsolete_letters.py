@@ -38,16 +38,19 @@ def release_advice(conn: Connection, spec: Pipeline) -> str | None:
     return None
 
 
+def precedes(start: SinkStart, source: int) -> ColumnElement[bool]:
+    """Select the dead letters from before a sink's start, given the current source generation."""
+    c = dead_letters.c
+    # A later source generation can repeat the offsets.
+    offsets = start.offsets.items() if start.source == source else ()
+    return or_(c.txid < start.first_txid, *((c.partition == p) & (c.offset < offset) for p, offset in offsets))
+
+
 def _conditions(spec: Pipeline, line: Line, starts: dict[str, SinkStart]) -> Iterator[ColumnElement[bool]]:
     c = dead_letters.c
-
-    def precedes(start: SinkStart) -> ColumnElement[bool]:
-        # A later source generation can repeat the offsets.
-        offsets = start.offsets.items() if start.source == line.source else ()
-        return or_(c.txid < start.first_txid, *((c.partition == p) & (c.offset < offset) for p, offset in offsets))
 
     for route in spec.routes:
         names = [sink.name for sink in route.sinks if not sink.derived_from]
         if all(name in starts for name in names):
             of_topic = c.topic_number == line.topics.number(route.source.title)
-            yield and_(of_topic, *(precedes(starts[name]) for name in names))
+            yield and_(of_topic, *(precedes(starts[name], line.source) for name in names))

@@ -19,6 +19,7 @@ from ratchet.operate.mirrors import rows
 from ratchet.operate.mirrors.columns import column_differences
 from ratchet.operate.mirrors.difference import DifferenceCause, SourceDifference
 from ratchet.operate.mirrors.mirror import Mirror
+from ratchet.operate.mirrors.rejected import rejected_events
 from ratchet.protocol import mirrors
 from ratchet.protocol.eligibility import Offsets
 from ratchet.protocol.failures import first_line
@@ -68,8 +69,21 @@ def source_differences(
             rows.unavailable_values(mirror),
             rows.missed_deletions(mirror, is_read),
         )
-        results += _within(deadline, mirror, checks)
+        rejected = rejected_events(mirror, reloaded.get(mirror.sink.name), line.source, is_read)
+        results += _within(deadline, mirror, _unless_explained(checks, rejected))
     return tuple(results)
+
+
+def _unless_explained(
+    checks: Iterator[SourceDifference], rejected: Iterator[SourceDifference]
+) -> Iterator[SourceDifference]:
+    """Add the rejected events to the other differences, unless a changed column accounts for dead letters."""
+    is_explained = False
+    for difference in checks:
+        is_explained |= difference.cause in (DifferenceCause.CHANGED_TYPE, DifferenceCause.RENAMED_COLUMN)
+        yield difference
+    if not is_explained:
+        yield from rejected
 
 
 def _mirrors(conn: Connection, spec: Pipeline, line: Line, stored: Mapping[str, mirrors.History]) -> Iterator[Mirror]:
