@@ -52,6 +52,11 @@ def test_remedy_for_a_plain_key():
     assert read(Topic("t", key=Text("v string", nul_replacement="?"), value=Json("x int")), record) == "a?"
 
 
+def test_remedy_in_a_private_pipeline():
+    reason = read(Topic("t", value=Json("v string")), {"v": "a\0"}, private=True)
+    assert "U+0000" not in reason and "nul_replacement" in remedy_for(reason)
+
+
 @pytest.mark.parametrize("text", ["\0", "\ud800", "much too long"])
 def test_invalid_replacement(text):
     with pytest.raises(SpecError, match="nul_replacement"):

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable
 
 from ratchet.spec.types import Unit
+from ratchet.values.withheld import WITHHELD
 
 _NUL_REMEDY = (
     'PostgreSQL cannot store U+0000. Set nul_replacement="\\ufffd" in {} to replace it, or nul_replacement="" to '
@@ -32,8 +33,11 @@ def remedy_for(reason: str) -> str | None:
     if not (match := _CELL.fullmatch(reason)):
         return None
     is_key, column, found, wanted = match.groups()
+    nul_remedy = _NUL_REMEDY.format("the key's format, which is Text(…) for a plain key," if is_key else "the format")
     if found in _NUL:
-        return _NUL_REMEDY.format("the key's format, which is Text(…) for a plain key," if is_key else "the format")
+        return nul_remedy
+    if (found, wanted) == (WITHHELD, "string"):
+        return f"Column {column} may have text with U+0000, which a private pipeline does not show. {nul_remedy}"
     if (number := _EPOCH_NUMBER.fullmatch(found)) and (declared := _WITH_UNIT.fullmatch(wanted)):
         unit = probable_unit(len(number[1]))
         if unit != declared[1]:
