@@ -48,6 +48,15 @@ def test_only_a_low_producer_quota_of_this_client_limits_the_size(expect, kafka_
         expect(millions, properties.copy)
 
 
+def test_another_users_quota_leaves_the_default_size(expect, kafka_properties):
+    limit(kafka_properties, "stranger", 1, "producer_byte_rate", "user")
+    try:
+        expect(1, kafka_properties.copy)
+    finally:
+        limit(kafka_properties, "stranger", None, "producer_byte_rate", "user")
+    expect(4, kafka_properties.copy)
+
+
 def test_unreadable_quotas_limit_the_size(expect, guarded, bobs):
     expect(1, bobs.copy)
     with granted(guarded, "DESCRIBE_CONFIGS", cluster="kafka-cluster"):

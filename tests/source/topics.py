@@ -204,10 +204,16 @@ def compacted(properties: dict[str, str]) -> str:
     return topic
 
 
-def limit(properties: dict[str, str], client_id: str, bytes_a_second: float, quota: str = "consumer_byte_rate") -> None:
-    """Set a quota for what a client fetches or produces."""
-    entity = AlterClientQuotasRequest.EntryData.EntityData(entity_type="client-id", entity_name=client_id)
-    rate = AlterClientQuotasRequest.EntryData.OpData(key=quota, value=bytes_a_second, remove=False)
+def limit(
+    properties: dict[str, str],
+    client_id: str,
+    bytes_a_second: float | None,
+    quota: str = "consumer_byte_rate",
+    entity_type: str = "client-id",
+) -> None:
+    """Set a quota for what a client fetches or produces, or remove it with None."""
+    entity = AlterClientQuotasRequest.EntryData.EntityData(entity_type=entity_type, entity_name=client_id)
+    rate = AlterClientQuotasRequest.EntryData.OpData(key=quota, value=bytes_a_second or 0, remove=not bytes_a_second)
     entry = AlterClientQuotasRequest.EntryData(entity=[entity], ops=[rate])
     cluster = Cluster(client_settings(properties))
     connection = cluster.connect(next(iter(cluster.layout([]).brokers)))

@@ -273,6 +273,10 @@ class Destination(DeclaredDestination, ABC, frozen=True):
         """Return the bytes per second that a log accepts: infinity without a quota, and None if that is unknown."""
         return None
 
+    def read_own_quota(self, by: str) -> float | None:
+        """Like `read_quota`, but without the quotas that may be those of other users."""
+        return None
+
     def dataset(self, by: str) -> Dataset | None:
         """Return the OpenLineage dataset, or None to omit it. This may contact the server."""
         return None

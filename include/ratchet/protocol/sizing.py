@@ -118,14 +118,14 @@ def measure(
 def _within_quotas(spec: Pipeline, capacity: Capacity, waiting: int, connection_of: ConnectionOf | None) -> Capacity:
     """Ask before allocating, because a committed transaction that is too large to deliver cannot be divided."""
     for log in (cast(Destination, each) for sink in spec.sinks for each in sink.destinations if each.is_log):
-        try:
-            quota = log.read_quota(connection_of(log)) if connection_of else None
-        except RatchetError:
-            # The delivery reports a wrong connection.
-            quota = None
+        quota = _read_quota(log.read_quota, log, connection_of)
         if quota is not None and quota >= _MIN_LOG_QUOTA:
             continue
-        limit = spec.max_records if quota is None else min(spec.max_records, _deliverable(quota, capacity.record_bytes))
+        limit = spec.max_records
+        # Another user's quota must not shrink the transactions of a pipeline that is not throttled.
+        own = None if quota is None else _read_quota(log.read_own_quota, log, connection_of)
+        if own is not None and own < _MIN_LOG_QUOTA:
+            quota, limit = own, min(limit, _deliverable(own, capacity.record_bytes))
         if limit < min(waiting, capacity.max_records(spec), capacity.deliverable):
             capacity = replace(capacity, deliverable=limit)
             reason = "could not be read" if quota is None else f"may be as low as {quota:,.0f} bytes per second"
@@ -134,6 +134,16 @@ def _within_quotas(spec: Pipeline, capacity: Capacity, waiting: int, connection_
                 f"{reason}. Set max_records to choose another size."
             )
     return capacity
+
+
+def _read_quota(
+    read: Callable[[str], float | None], log: Destination, connection_of: ConnectionOf | None
+) -> float | None:
+    try:
+        return read(connection_of(log)) if connection_of else None
+    except RatchetError:
+        # The delivery reports a wrong connection.
+        return None
 
 
 def _deliverable(quota: float, record_bytes: int) -> int:

@@ -38,6 +38,12 @@ class _KafkaDestination(KafkaTopicConfig, ABC, frozen=True):
             return rules_of(self, owner, settings)
 
     def read_quota(self, by: str) -> float | None:
+        return self._lowest_quota(by, of_any_user=True)
+
+    def read_own_quota(self, by: str) -> float | None:
+        return self._lowest_quota(by, of_any_user=False)
+
+    def _lowest_quota(self, by: str, *, of_any_user: bool) -> float | None:
         from kafka.errors import KafkaError
 
         from ratchet.destinations.kafka.brokers import Brokers
@@ -47,7 +53,7 @@ class _KafkaDestination(KafkaTopicConfig, ABC, frozen=True):
         try:
             brokers = Brokers(client_settings(json.loads(by)), transactional_id="", topic=self.topics[0])
             with closing(brokers), closing(brokers.connect_any()) as connection:
-                return connection.lowest_quota()
+                return connection.lowest_quota(of_any_user=of_any_user)
         except (ConnectionLost, KafkaError):
             return None
 

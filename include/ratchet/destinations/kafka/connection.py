@@ -29,6 +29,7 @@ from kafka.protocol.producer import (
 )
 
 from ratchet.destinations.kafka.batches import ProducerId
+from ratchet.source.token_provider import user_of
 from ratchet.source.wire import Address, Connection
 
 REPLICATION_SECONDS = 10
@@ -62,15 +63,19 @@ class ProducerConnection(Connection):
         DescribeClientQuotasRequest: 1,
     }
 
-    def lowest_quota(self) -> float:
-        """Return the lowest producer_byte_rate that could apply, for any user: Kafka does not reveal the principal."""
+    def lowest_quota(self, *, of_any_user: bool) -> float:
+        """Return the lowest producer_byte_rate of this client id and of the login's name, or else of any user.
+
+        Kafka does not reveal the principal, which can differ from that name.
+        """
+        names = {"client-id": self._client_id} | ({} if of_any_user else {"user": user_of(self._settings)})
         request = DescribeClientQuotasRequest(components=[], strict=False)
         response = self._ask(request, DescribeClientQuotasRequest, DescribeClientQuotasResponse)
         _check(response.error_code)
         rates = (
             quota.value
             for entry in response.entries or ()
-            if all(e.entity_type != "client-id" or e.entity_name in (None, self._client_id) for e in entry.entity)
+            if all(e.entity_type not in names or e.entity_name in (None, names[e.entity_type]) for e in entry.entity)
             for quota in entry.values
             if quota.key == "producer_byte_rate"
         )
