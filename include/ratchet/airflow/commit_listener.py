@@ -20,8 +20,9 @@ from ratchet.airflow.connections import DIRECT, async_direct_url, async_ledger_u
 from ratchet.errors import LedgerUnreachable, SettingsError
 from ratchet.ledger import iam
 from ratchet.ledger.channel import channel_of
-from ratchet.ledger.connection import BACKEND, BY_A_POOLER, PATIENCE, is_direct
+from ratchet.ledger.connection import BACKEND, BY_A_POOLER, default_timeouts, is_direct
 from ratchet.ledger.states import State
+from ratchet.ledger.urls import parse_url
 from ratchet.logs import get_logger
 from ratchet.protocol.leases import RENEW
 
@@ -34,7 +35,7 @@ TIMEOUT_SECONDS = 60.0
 MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 1.0, 15.0
 """The bounds of the exponential backoff after a lost connection."""
 
-_SETTINGS: dict[str, Any] = {"autocommit": True, "application_name": "ratchet wait", **BY_A_POOLER, **PATIENCE}
+_SETTINGS: dict[str, Any] = {"autocommit": True, "application_name": "ratchet wait", **BY_A_POOLER}
 _TRANSIENT_ERRORS = (
     LedgerUnreachable,
     psycopg.OperationalError,
@@ -303,7 +304,9 @@ async def _can_listen(conn: psycopg.AsyncConnection) -> bool:
 async def _connect(url: str) -> psycopg.AsyncConnection:
     if iam.is_enabled(url):
         url = await asyncio.to_thread(iam.libpq_url, url)
-    return await psycopg.AsyncConnection.connect(url, **_SETTINGS)
+    parsed = parse_url(url)
+    # In `a,b:6432`, libpq would apply the port to the last host only.
+    return await psycopg.AsyncConnection.connect(url, port=parsed.port, **_SETTINGS, **default_timeouts(parsed))
 
 
 def _columns(waiters: Iterable[_Waiter]) -> dict[str, list[Any]]:

@@ -1,11 +1,13 @@
 """libpq's lists of hosts and its timeouts work in the URLs of ledgers and destinations."""
 
+import asyncio
 import socket
 from urllib.parse import urlsplit
 
 import pytest
 from sqlalchemy import text
 
+from ratchet.airflow import commit_listener
 from ratchet.destinations.postgres.client import PostgresClient
 from ratchet.errors import LedgerUnreachable, SettingsError
 from ratchet.ledger.connection import Ledger, driver_of
@@ -54,6 +56,15 @@ def test_the_urls_timeouts_replace_the_defaults(postgres):
                 "99",
                 "3",
             ]
+
+
+def test_the_commit_listener_reads_the_url_like_the_ledger(postgres):
+    async def used(url):
+        async with await commit_listener._connect(url) as conn:
+            return conn.info.get_parameters()
+
+    url = f"{postgres.ledger_url}?connect_timeout=60"
+    assert [asyncio.run(used(url))[name] for name in ("connect_timeout", "keepalives_count")] == ["60", "3"]
 
 
 def test_an_outage_names_the_hosts_but_no_password(closed_port):
