@@ -8,6 +8,7 @@ from zoneinfo import ZoneInfo
 import pyarrow as pa
 import pytest
 from fastavro import schemaless_writer
+from google.protobuf.timestamp_pb2 import Timestamp
 from msgspec import msgpack
 
 from ratchet import (
@@ -123,6 +124,16 @@ def test_nested_values_but_not_documents_or_epoch_numbers():
     value = Json("v struct<m: map<string, timestamp>, j: json, n: timestamp(millis)>", **LOCAL)
     sent = {"m": {"k": "2026-03-02T01:30"}, "j": "2026-03-02T01:30", "n": MILLIS}
     assert column(value, [{"v": sent}]) == [{"m": [("k", INSTANT)], "j": '"2026-03-02T01:30"', "n": CLOCK}]
+
+
+def test_timestamp_types_of_protobuf_and_messagepack_are_instants():
+    proto = (
+        'syntax = "proto3"; import "google/protobuf/timestamp.proto"; message R { google.protobuf.Timestamp v = 1; }'
+    )
+    seconds = Timestamp(seconds=MILLIS // 1000).SerializeToString()
+    sent = b"\x0a%c%b" % (len(seconds), seconds)
+    assert column(Protobuf("v timestamp", schema=proto, message="R", **LOCAL), [sent]) == [CLOCK]
+    assert column(MessagePack("v timestamp", **LOCAL), [msgpack.encode({"v": CLOCK})]) == [CLOCK]
 
 
 @pytest.mark.parametrize(("unit", "factor"), [("millis", 1), ("micros", 1000), ("nanos", 10**6)])
