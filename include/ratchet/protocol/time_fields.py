@@ -3,56 +3,100 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from functools import cached_property
 from typing import NamedTuple
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, func, select
 
-from ratchet.ledger.baseline import Commit, Routes
+from ratchet.ledger import topic_rows
+from ratchet.ledger.baseline import Commit
 from ratchet.ledger.requests import among
-from ratchet.ledger.schema import code_versions, transactions
+from ratchet.ledger.schema import code_versions, ranges, topics, transactions
 from ratchet.protocol.event_times import are_results
-from ratchet.spec.locations import locations_of
+from ratchet.spec.locations import locations_of, options_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Location, Topic
+from ratchet.spec.types import Timestamp
+
+_T = transactions.c
 
 
 class _Field(NamedTuple):
-    """The type and the locations of a topic's time column, which are empty if it has none."""
+    """How a topic's time column is read. Both parts are empty if the topic has no such column."""
 
-    type: str
-    locations: frozenset[Location]
+    type: tuple[object, ...] = ()
+    locations: frozenset[Location] = frozenset()
 
 
-def with_other_field(conn: Connection, spec: Pipeline, name: str, txids: Sequence[int]) -> set[int]:
-    """Select the transactions whose visible result read this column from another field, or as another type.
+class TimeFields:
+    """Finds the results that read a column from another field, or with another type, unit or time zone.
 
-    Two names are the same field if any code version has listed both, as a rename does. A transaction whose formats are
-    not in the ledger is not selected.
+    Two names are the same field if a code version has listed both, as a rename does. A result whose formats are not in
+    the ledger counts as unchanged.
     """
-    if not txids:
-        return set()
-    t, v = transactions.c, code_versions.c
-    versions = {row.code_hash: row.routes for row in conn.execute(select(v).where(v.pipeline == spec.name))}
-    others = set[str]()
-    for source in (branch.source for branch in spec.branches):
-        current = _field_of(source, name)
-        earlier = {key: field for key, routes in versions.items() if (field := _earlier_field(routes, source, name))}
-        known = {current, *earlier.values()}
-        others.update(key for key, field in earlier.items() if not _is_same(field, current, known))
-    query = select(t.txid, t.code_hash).where(*are_results(spec.name), among(t.txid, txids)).order_by(t.revision)
-    visible = {row.txid: row.code_hash for row in conn.execute(query)}
-    return {txid for txid, code_hash in visible.items() if code_hash in others}
+
+    def __init__(self, conn: Connection, spec: Pipeline, column: str):
+        self._conn, self._spec, self._column = conn, spec, column
+
+    def changed_among(self, txids: Sequence[int]) -> set[int]:
+        if not (txids and self._changed):
+            return set()
+        name, r = self._spec.name, ranges.c
+        results = select(_T.txid, _T.code_hash).where(*are_results(name), among(_T.txid, txids)).order_by(_T.revision)
+        visible = {row.txid: row.code_hash for row in self._conn.execute(results)}
+        read = select(r.txid, topics.c.topic).join(topics, topic_rows.is_of(ranges)).distinct()
+        rows = self._conn.execute(read.where(r.pipeline == name, among(r.txid, txids)))
+        return {row.txid for row in rows if self._has_changed(visible.get(row.txid), row.topic)}
+
+    def may_have_changed_up_to(self, pruned: int) -> bool:
+        """Judge the pruned transactions, whose code is that of the next load or one that no later result has."""
+        if not self._changed:
+            return False
+        conn, name, c = self._conn, self._spec.name, topics.c
+        later = select(_T.code_hash).where(*are_results(name), _T.txid > pruned)
+        unrelated = {*conn.scalars(later.distinct())} - {conn.scalar(later.order_by(_T.txid, _T.revision).limit(1))}
+        names = conn.scalars(select(c.topic).where(c.pipeline == name, func.coalesce(c.joined_txid, 0) <= pruned)).all()
+        versions = {code_hash for code_hash, _ in self._changed} - unrelated
+        return any(self._has_changed(code_hash, topic) for code_hash in versions for topic in names)
+
+    def _has_changed(self, code_hash: str | None, topic: str) -> bool:
+        return (code_hash, topic if self._spec.routes else self._spec.source.title) in self._changed
+
+    @cached_property
+    def _changed(self) -> set[tuple[str, str]]:
+        """The code versions and sources that read the column differently."""
+        c, changed = code_versions.c, set[tuple[str, str]]()
+        versions = self._conn.execute(select(c.code_hash, c.routes).where(c.pipeline == self._spec.name)).all()
+        for source in (branch.source for branch in self._spec.branches):
+            earlier = {
+                row.code_hash: _field_of(declared, self._column)
+                for row in versions
+                if (declared := Commit(row.routes, {}, 0).source(source.title, source, source.connections))
+            }
+            current = _field_of(source, self._column)
+            aliases = _aliases(current, earlier.values())
+            for code_hash, field in earlier.items():
+                # Only a route can be dated without the column. Otherwise a later scan has found the times.
+                if (field.type or self._spec.routes) and not (
+                    field.type == current.type and field.locations <= aliases
+                ):
+                    changed.add((code_hash, source.title))
+        return changed
 
 
 def _field_of(source: Topic, name: str) -> _Field:
-    fields = (_Field(str(c.type), frozenset(locations_of(source, c))) for c in source.columns if c.name == name)
-    return next(fields, _Field("", frozenset()))
+    for column in (each for each in source.columns if each.name == name):
+        kind, options = column.type, options_of(source.key if column in source.key_columns else source.value)
+        # CloudEvents has the zone on the format of its data.
+        zone = options.get("data", options).get("timezone")
+        meaning = (kind.unit, zone) if isinstance(kind, Timestamp) else (str(kind),)
+        return _Field(meaning, frozenset(locations_of(source, column)))
+    return _Field()
 
 
-def _earlier_field(routes: Routes, source: Topic, name: str) -> _Field | None:
-    earlier = Commit(routes, {}, 0).source(source.title, source, source.connections)
-    return _field_of(earlier, name) if earlier else None
-
-
-def _is_same(old: _Field, new: _Field, known: Collection[_Field]) -> bool:
-    return old.type == new.type and any(old.locations | new.locations <= each.locations for each in known)
+def _aliases(current: _Field, earlier: Collection[_Field]) -> frozenset[Location]:
+    """Return the field's locations under all of its names, following renames of renames."""
+    aliases = current.locations
+    while (more := aliases.union(*(each.locations for each in earlier if each.locations & aliases))) != aliases:
+        aliases = more
+    return aliases

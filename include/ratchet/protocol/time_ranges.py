@@ -14,7 +14,8 @@ from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Line, Prune, Transaction
 from ratchet.ledger.schema import event_ranges, prunes, slices, time_ranges, transactions
 from ratchet.ledger.states import State
-from ratchet.protocol import event_times, time_fields
+from ratchet.protocol import event_times
+from ratchet.protocol.time_fields import TimeFields
 from ratchet.spec.event_time import EventColumn
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
@@ -132,14 +133,16 @@ def _by_event_time(
         .order_by(t.txid)
     )
     assumed = conn.scalars(query.where(t.state == State.COMMITTED, event_times.is_assumed(column), ~overlaps)).all()
-    moved = time_fields.with_other_field(conn, spec, column.name, assumed)
+    fields = TimeFields(conn, spec, column.name)
+    moved = fields.changed_among(assumed)
     rows = conn.execute(query.where(overlaps | ~event_times.is_known(column) | among(t.txid, sorted(moved)))).all()
     unknown = [row for row in rows if row.state == State.COMMITTED and not row.overlaps]
     unchecked = [spans(old)] if (old := [row.txid for row in unknown if row.is_old]) else []
     pruned = conn.execute(
         select(exists().where(e.pipeline == spec.name, e.txid <= line.pruned, *in_period))
     ).scalar_one()
-    if line.pruned and not pruned and not event_times.covers_pruned(conn, column, line):
+    is_outside = line.pruned and not pruned
+    if is_outside and (not event_times.covers_pruned(conn, column, line) or fields.may_have_changed_up_to(line.pruned)):
         pruned = _may_be_pruned(conn, spec, line, period)
         unchecked += [] if pruned else ["pruned transactions"]
     warnings = [
@@ -149,8 +152,8 @@ def _by_event_time(
     ]
     if moved:
         warnings.append(
-            f"WARNING: {column.name} had another source field or type in {spans(moved)}. If the field was only "
-            "renamed, list both names in the format, as in `from new_name or old_name`."
+            f"WARNING: {column.name} had another source field, type or time zone in {spans(moved)}. If the field "
+            "was only renamed, list both names in the format, as in `from new_name or old_name`."
         )
     if unmoved := set(assumed) - moved:
         warnings.append(

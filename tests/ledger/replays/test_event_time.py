@@ -241,26 +241,67 @@ def test_reordered_csv_timestamps_are_scanned_again(load):
     assert box.complete(box.backfill(10))[0] and box.query("select at from sales") == [{"at": day(10)}]
 
 
-@slow
-@pytest.mark.parametrize(
-    ("declarations", "is_known"),
-    [
-        (["at timestamp from shipped"], False),
-        (["at timestamp(millis)"], False),
-        (["at timestamp from sold or at"], True),
-        (["at timestamp from sold or at", "at timestamp from sold"], True),
-        (["at timestamp from sold"], False),
-        (["at timestamp from sold", "at timestamp from sold or at"], True),
-    ],
-    ids=["other field", "other type", "renamed", "old name dropped later", "old name missing", "old name added"],
-)
-def test_backfill_fails_if_expired_records_need_new_dates(load, monkeypatch, declarations, is_known):
+@pytest.fixture
+def scan_expired(monkeypatch):
+    """Scan while Kafka has none of the records."""
     monkeypatch.setattr(time_scan, "Kafka", lambda _: nullcontext(Mock(ids=lambda _: {})))
+    return lambda box: time_scan.scan(box._ledger, box.spec, {}, None, lambda _: None)
+
+
+CHANGES = {
+    "other field": (["from shipped"], False),
+    "other unit": (["(millis)"], False),
+    "strict": (["strict"], True),
+    "renamed": (["from sold or at"], True),
+    "old name dropped later": (["from sold or at", "from sold"], True),
+    "renamed twice": (["from sold or at", "from sold", "from paid or sold"], True),
+    "old name missing": (["from sold"], False),
+    "old name added": (["from sold", "from sold or at"], True),
+}
+
+
+@slow
+@pytest.mark.parametrize("change", CHANGES)
+def test_backfill_fails_if_expired_records_need_new_dates(load, scan_expired, change):
+    declarations, is_known = CHANGES[change]
     box = load(declare(keep_records=None), [sale(2)])
-    for at in declarations:
-        box.deploy(declare(at=at))
+    for each in declarations:
+        box.deploy(declare(at=f"at timestamp {each}"))
         box.commit([sale(20, sold=day(20))])
-    time_scan.scan(box._ledger, box.spec, {}, None, lambda _: None)
+    scan_expired(box)
     succeeded, note = box.complete(box.backfill(5))
     assert succeeded == is_known
     assert ("values of transaction 1 are unknown" in note) == ("list both names" in note) == (not is_known)
+
+
+@slow
+def test_a_declared_time_zone_can_move_expired_records(load, scan_expired):
+    columns = "v int, at timestamp"
+    box = load(with_format(Json(columns), keep_records=None), [sale(4, at="2025-03-04 23:00")])
+    box.deploy(with_format(Json(columns, timezone="America/New_York")))
+    scan_expired(box)
+    assert overlap(box, "2025-03-05") == Overlap(unknown=(1,))
+
+
+@slow
+def test_a_new_route_leaves_the_dates_of_expired_records(load, scan_expired):
+    first = declare(keep_records=None)
+    box = load(first, [sale(2)])
+    other = Route(Topic("u", value=Json("at timestamp from created")), sinks=[Append("u", columns="at timestamp")])
+    box.deploy(Pipeline(name="sales", routes=[Route(first.source, sinks=first.sinks), other], event_time="at"))
+    scan_expired(box)
+    assert overlap(box, "2025-03-05") == Overlap()
+
+
+@slow
+@pytest.mark.parametrize("change", ["other field", "renamed"])
+def test_pruned_dates_depend_on_the_field(load, monkeypatch, change):
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
+    [declaration], is_known = CHANGES[change]
+    box = load(declare(keep_deltas=timedelta(0), keep_records=None), [sale(2)], [sale(20)])
+    age(box._ledger, 2)
+    compact(box._ledger, box.spec)
+    prune(box._ledger, box.spec, "old", "me")
+    assert not overlap(box, "2025-03-05").pruned
+    box.deploy(declare(at=f"at timestamp {declaration}"))
+    assert overlap(box, "2025-03-05").pruned != is_known
