@@ -20,3 +20,8 @@ class LocalExecutor(local_executor.LocalExecutor):
         """Forget the task; whoever works on it is not told."""
         self.queued_tasks.pop(ti.key, None)
         self.running.discard(ti.key)
+
+
+if "revoke_task" in vars(local_executor.LocalExecutor):
+    # Airflow 3.4 revokes tasks itself, and tracks them under other keys.
+    LocalExecutor = local_executor.LocalExecutor  # pyright: ignore[reportAssignmentType]: replaces the subclass
