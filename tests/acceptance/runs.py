@@ -156,6 +156,13 @@ class Runs:
         path = f"{self._run(run_id)}/taskInstances/{task_id}/logs/{attempt}"
         return self._ok(self._http.get(path, params={"map_index": map_index, "full_content": True})).text
 
+    def note(self, run_id: str) -> str:
+        return self._ok(self._http.get(self._run(run_id))).json()["note"] or ""
+
+    def push_xcom(self, run_id: str, task_id: str, key: str, value: Any) -> None:
+        path = f"{self._run(run_id)}/taskInstances/{task_id}/xcomEntries"
+        self._ok(self._http.post(path, json={"key": key, "value": value}))
+
     def asked_by(self, run_id: str) -> str:
         """What the events of assets say that have started the run."""
         return self._ok(self._http.get(f"{self._run(run_id)}/upstreamAssetEvents")).text

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from ratchet.airflow.note_text import pack
+from ratchet.airflow.run_launcher import SUMMARY
 from tests.until import until
 
 from .line import Line
@@ -142,3 +144,13 @@ def test_clearing_a_run_that_waits_for_its_turn_waits_again_and_processes_nothin
     warm.release()
     assert (warm.ended(first), warm.ended(second)) == ("success", "success")
     warm.is_whole()
+
+
+@pytest.mark.slow
+def test_the_note_ignores_the_summary_of_an_earlier_attempt(warm: Line):
+    run = warm.trigger()
+    assert warm.ended(run) == "success"
+    warm.push_xcom(run, "begin", SUMMARY, pack(["an outdated error"]))
+    warm.clear(run)
+    assert warm.ended(run) == "success"
+    assert "outdated" not in warm.note(run)

@@ -46,9 +46,10 @@ def _write_note(dag_run: Any) -> None:
         return
     conn = session.connection()
     # This is the scheduler's own transaction, which an error must not abort.
-    with conn.begin_nested():
-        pushed = select(XComModel.value).where(XComModel.dag_run_id == dag_run.id, XComModel.key == SUMMARY)
-        summary = conn.execute(pushed.order_by(XComModel.timestamp.desc()).limit(1)).scalar()
+    with conn.begin_nested(), session.no_autoflush:
+        # Airflow 3.4 keeps the XComs of earlier attempts, and hides them only from the session's queries.
+        newest = XComModel.get_many(dag_ids=dag_run.dag_id, run_id=dag_run.run_id, key=SUMMARY, limit=1)
+        summary = session.scalar(newest.with_only_columns(newest.column_descriptions[0]["entity"].value))
         if not isinstance(summary, str):
             return
         same = DagRunNote.dag_run_id == dag_run.id
