@@ -80,3 +80,21 @@ def test_a_run_without_an_interval_plans_nothing_and_finishes_what_is_abandoned(
     assert quiet.ended(other) == "success"
     assert quiet.transaction(other).txid == quiet.transaction(lost).txid == quiet.head()
     quiet.is_whole()
+
+
+@pytest.mark.slow
+def test_a_backfill_after_a_cancelled_one_replays_what_was_committed_between_them(quiet: Line):
+    publish(quiet, range(8, 9))
+    quiet.backfill(month(8), month(8))
+    txid = quiet.head()
+    before = quiet.rows(txid)
+    quiet.pause(True)
+    quiet.start_backfill(month(8), month(8), reprocess="completed")
+    quiet.end_backfills()
+    quiet.pause(False)
+    assert quiet.ended(quiet.trigger(replay_from="2025-08-01", replay_to="2025-08-31")) == "success"
+    assert quiet.states_of(txid) == ["COMMITTED", "COMMITTED"]
+    quiet.multiply(2)
+    quiet.backfill(month(8), month(8), reprocess="completed")
+    assert before and quiet.rows(txid) == [row._replace(v=row.v * 2) for row in before]
+    assert "complete" in quiet.note(quiet.runs("backfill")[-1])

@@ -114,3 +114,12 @@ def test_scheduler_describes_the_whole_backfill():
 def test_request_time_comes_from_the_task_instance_id():
     assert abs(requested_at({"ti": SimpleNamespace(id=uuid7())}) - datetime.now(UTC)) < timedelta(minutes=1)
     assert requested_at({"ti": SimpleNamespace(id=uuid4())}) is None
+
+
+@pytest.mark.parametrize("run_type", ["backfill", "manual"])
+def test_results_from_before_a_clear_do_not_count_if_the_task_keeps_its_id(run_type):
+    ti, cleared = SimpleNamespace(id=uuid7()), datetime.now(UTC) + timedelta(hours=1)
+    conf = {"ratchet_backfill": {"created": "2025-01-01T00:00:00+00:00", "queued": cleared.isoformat()}}
+    started = cleared + timedelta(hours=run_type == "backfill")
+    run = SimpleNamespace(run_type=run_type, conf=conf, clear_number=1, start_date=started)
+    assert results_since({"ti": ti, "dag_run": run}) == cleared

@@ -57,6 +57,7 @@ def _describe_backfill(dag_run: Any) -> dict[str, Any] | None:
             else:
                 entry["more"] += len(dates)
     times = {"first": rows[0].logical_date, "last": rows[-1].logical_date, "created": dag_run.backfill.created_at}
+    times["queued"] = dag_run.queued_at or times["created"]
     return {**{name: time.isoformat() for name, time in times.items()}, "skipped": skipped}
 
 

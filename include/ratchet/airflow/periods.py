@@ -106,9 +106,13 @@ def results_since(context: Any) -> datetime | None:
 
     A retried task must accept what the Backfill's other runs have loaded, because a replay may be impossible.
     """
-    if (backfill := _backfill(context)) and not context["dag_run"].clear_number:
-        return datetime.fromisoformat(backfill["created"])
-    return requested_at(context)
+    dag_run, backfill = context["dag_run"], _backfill(context)
+    if not dag_run.clear_number:
+        return datetime.fromisoformat(backfill["created"]) if backfill else requested_at(context)
+    requested = requested_at(context)
+    # Airflow 3.4 keeps the UUID of a task that is cleared before it starts, as in a cancelled Backfill's runs.
+    cleared = datetime.fromisoformat(backfill["queued"]) if "queued" in backfill else dag_run.start_date
+    return requested and cleared and max(requested, datetime.fromtimestamp(cleared.timestamp(), UTC))
 
 
 def requested_at(context: Any) -> datetime | None:
