@@ -175,9 +175,11 @@ def test_where_records_start_runs_the_dag_waits_for_an_asset_that_the_triggerer_
     runs = Arrivals(min_records=20, max_wait=timedelta(minutes=2))
     dag = make_dag(SPEC.model_copy(update={"schedule": None, "runs": runs, "kafka": "theirs"}))
     written = DagSerialization.to_dict(dag)
-    assert DagSerialization.from_dict(written).timetable.asset_condition
+    timetable = DagSerialization.from_dict(written).timetable
+    # Before 3.4, Airflow always gives one run all queued events.
+    assert timetable.asset_condition and getattr(timetable, "batch_asset_events", True)
     assert "x-ratchet://orders/arrivals" in json.dumps(written) and "password" not in json.dumps(written)
-    (asset,) = dag.schedule
+    (asset,) = dag.timetable.asset_condition.objects
     (watcher,) = asset.watchers
     path, stored = watcher.trigger.serialize()
     assert path == "ratchet.airflow.arrivals.ArrivalsTrigger" and stored == {

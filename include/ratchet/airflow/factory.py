@@ -65,9 +65,9 @@ def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
 def _schedule(spec: Pipeline) -> str | CronDataIntervalTimetable | list[Asset] | None:
     """By interval only a timetable with intervals will do; the default one's have no length."""
     if spec.runs is not None:
-        from ratchet.airflow.arrivals import arrivals_of
+        from ratchet.airflow.arrivals import schedule_of
 
-        return [arrivals_of(spec, spec.runs)]
+        return schedule_of(spec, spec.runs)
     if spec.plan == "interval" and spec.schedule is not None:
         return CronDataIntervalTimetable(spec.schedule, timezone=spec.timezone)
     return spec.schedule
