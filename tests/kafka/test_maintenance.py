@@ -53,8 +53,8 @@ class Airflow:
         self.asked += 1
         return pipeline in self.queued or (not soon and pipeline in self.later)
 
-    def is_paused(self, pipeline: str) -> bool:
-        return pipeline in self.paused
+    def get_dag(self, dag_id: str) -> SimpleNamespace:
+        return SimpleNamespace(is_paused=dag_id in self.paused)
 
     def get_dagrun_state(self, dag_id: str, run_id: str) -> str:
         self.asked += 1
@@ -102,7 +102,6 @@ def rig(ledger_url, kafka_properties, monkeypatch):
     monkeypatch.setattr(maintenance.connections, "kafka_properties", lambda _: kafka_properties)
     monkeypatch.setattr(maintenance, "start_run", lambda name, run_id, why: started.append((name, run_id)) or True)
     monkeypatch.setattr(maintenance, "begins_to_come", airflow.begins_to_come)
-    monkeypatch.setattr(maintenance, "is_paused", airflow.is_paused)
     with Kafka(kafka_properties) as client, Ledger(ledger_url) as ledger:
         yield Rig(ledger, client, kafka_properties, airflow, started)
 

@@ -6,8 +6,7 @@ from collections.abc import Callable
 from inspect import signature
 from typing import Any
 
-from airflow.sdk import DAG
-from airflow.sdk.definitions.deadline import DeadlineAlert
+from airflow.sdk import DAG, DeadlineAlert
 
 from ratchet.errors import SpecError
 from ratchet.spec.pipeline import Pipeline

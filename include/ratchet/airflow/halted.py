@@ -6,7 +6,7 @@ import copy
 import threading
 from typing import TYPE_CHECKING
 
-from airflow.sdk.bases.notifier import BaseNotifier
+from airflow.sdk import BaseNotifier
 
 from ratchet.airflow.arguments import load_callable
 from ratchet.logs import get_logger

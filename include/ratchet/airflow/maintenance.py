@@ -17,7 +17,7 @@ from airflow.sdk.exceptions import AirflowFailException
 from ratchet.airflow import connections, halted
 from ratchet.airflow.progress import log_progress
 from ratchet.airflow.run import START, activity, has_ended, run_of, withheld
-from ratchet.airflow.run_launcher import CANCELLED, REPLAY, begins_to_come, is_paused, run_id_for, start_run
+from ratchet.airflow.run_launcher import CANCELLED, REPLAY, begins_to_come, run_id_for, start_run
 from ratchet.errors import BrokerUnreachable, GroupHasMembers, Locked, NotGranted, RatchetError, UnknownTopic
 from ratchet.ledger.work import Run, counted, turn_of
 from ratchet.logs import about, get_logger, quiet_clients
@@ -361,7 +361,7 @@ class Pass:
             return
         by = run_of(self._context)
         if begins_to_come(spec.name):
-            if is_paused(spec.name):
+            if self._ti.get_dag(spec.name).is_paused:
                 get_logger().info(f"Not starting a run because the DAG is paused and already has one waiting: {why}")
                 return
             # One that is queued may be for tomorrow. By an id of its own, since more would only pile up behind it.

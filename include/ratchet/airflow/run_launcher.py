@@ -58,22 +58,10 @@ def lacks_slot(pipeline: str, task_id: str) -> bool:
 
 
 def _count(pipeline: str, task_id: str, states: list[str], map_index: int | None = None) -> int:
-    from airflow.sdk.execution_time import task_runner
-    from airflow.sdk.execution_time.comms import GetTICount, TICount
+    # A trigger has no task instance, so Airflow's own triggers also call this method on the class.
+    from airflow.sdk.execution_time.task_runner import RuntimeTaskInstance
 
-    request = GetTICount(dag_id=pipeline, task_ids=[task_id], states=states, map_index=map_index)
-    response = task_runner.SUPERVISOR_COMMS.send(request)
-    # After an unexpected response, 0 is safe: at worst it starts an unnecessary run.
-    return response.count if isinstance(response, TICount) else 0
-
-
-def is_paused(pipeline: str) -> bool:
-    """Whether the pipeline's DAG is paused, so that none of its runs begins."""
-    from airflow.sdk.execution_time import task_runner
-    from airflow.sdk.execution_time.comms import DagResult, GetDag
-
-    response = task_runner.SUPERVISOR_COMMS.send(GetDag(dag_id=pipeline))
-    return isinstance(response, DagResult) and response.is_paused
+    return RuntimeTaskInstance.get_ti_count(dag_id=pipeline, task_ids=[task_id], states=states, map_index=map_index)
 
 
 _FOLLOW_UP_RUN_ID = re.compile(r"(begin|process|settle|maintenance|replay)_\d+_[0-9a-f]{6}")
