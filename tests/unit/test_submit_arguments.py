@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from ratchet.airflow import submit
 from ratchet.airflow.connections import SparkTarget
 from ratchet.airflow.submit import SubmitJob, check
 from ratchet.errors import SettingsError
@@ -26,6 +27,24 @@ def test_a_cluster_gets_the_archive_beside_the_users_own_and_a_local_master_does
     assert cluster.conf["spark.pyspark.driver.python"] == sys.executable
     assert not getattr(cluster, "durable", False)
     assert operator("local[2]").conf == EXTRA["conf"]
+
+
+@pytest.mark.parametrize(
+    ("version", "setting"), [("6.1.0", "reconnect_on_retry"), ("6.2.0", "durable"), ("7.0.0rc1", "durable")]
+)
+def test_reconnection_is_disabled_or_the_provider_is_refused(monkeypatch, version, setting):
+    monkeypatch.setattr(submit.provider, "__version__", version)
+    monkeypatch.setattr(submit, "SparkSubmitOperator", lambda **_: SimpleNamespace(**{setting: True}))
+    assert vars(operator("yarn")) == {setting: False}
+    monkeypatch.setattr(submit, "SparkSubmitOperator", lambda **_: SimpleNamespace(renamed=True))
+    with pytest.raises(SettingsError, match=f"{version} has no setting '{setting}'"):
+        operator("yarn")
+
+
+def test_a_provider_that_cannot_reconnect_needs_no_setting(monkeypatch):
+    monkeypatch.setattr(submit.provider, "__version__", "6.0.2")
+    monkeypatch.setattr(submit, "SparkSubmitOperator", lambda **_: SimpleNamespace())
+    assert vars(operator("yarn")) == {}
 
 
 def test_a_missing_archive_is_reported_before_the_job_starts():

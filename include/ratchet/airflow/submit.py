@@ -15,7 +15,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from airflow.providers.apache import spark as provider
 from airflow.providers.apache.spark.operators.spark_submit import SparkSubmitOperator
+from packaging.version import Version
 
 from ratchet.airflow.connections import SparkTarget
 from ratchet.errors import FAILED_FOR_GOOD, EngineLost, Fenced, Refused, SettingsError, TransformError
@@ -157,10 +159,7 @@ class SubmitJob:
             conf=conf,
             **where,
         )
-        # A saved driver id survives a clear and would answer for another try. Providers differ in this setting's
-        # name, and in whether their constructor lists it.
-        for name in ("durable", "reconnect_on_retry"):
-            setattr(operator, name, False)
+        _disable_reconnection(operator)
         return operator
 
     def _reason(self) -> Exception | None:
@@ -180,6 +179,24 @@ class SubmitJob:
             then = "the previous result remains" if row.revision else "the next run retries it"
             return Refused(f"{where} is aborted: {clause(row.reason)}; {then}")
         return recorded
+
+
+def _disable_reconnection(operator: SparkSubmitOperator) -> None:
+    """Make the operator submit a new driver. A saved driver id survives a clear and would answer for another attempt.
+
+    The setting is assigned, because some constructors do not list it and others warn about it.
+    """
+    release = Version(provider.__version__).release
+    if release < (6, 1):
+        return
+    name = "reconnect_on_retry" if release < (6, 2) else "durable"
+    if not hasattr(operator, name):
+        raise SettingsError(
+            f"SparkSubmitOperator of apache-airflow-providers-apache-spark {provider.__version__} has no setting "
+            f"{name!r}, so a retry could attach to an earlier attempt's driver. Install version 6.3.4 of the provider, "
+            "or use a Spark Connect connection."
+        )
+    setattr(operator, name, False)
 
 
 def _final(error: Exception) -> TransformError | None:
