@@ -5,9 +5,11 @@ import re
 import subprocess
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
+from importlib.metadata import version
 
 import psycopg
 import pytest
+from packaging.version import Version
 
 from ratchet.dev.stack import CHECKOUT
 from ratchet.dev.stack.server import environment
@@ -26,7 +28,7 @@ MARCH = datetime(2025, 3, 1, tzinfo=UTC)
 AGE_COLUMNS = {
     "dag_run": "start_date",
     "task_instance": "start_date",
-    "xcom": "timestamp",
+    "xcom_v2" if Version(version("apache-airflow")).release >= (3, 4) else "xcom": "timestamp",
     "asset_event": "timestamp",
     "log": "dttm",
     "trigger": "created_date",

@@ -11,10 +11,10 @@ import pytest
 from ratchet.ledger import history
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
-from ratchet.page.app import make
 from ratchet.page.assets import BUILT, FILES
 from tests.ledger.destinations.elsewhere import SENT
 from tests.ledger.staging import Log, fail
+from tests.page_routes import api_routes
 
 from .conftest import As, made_anew
 
@@ -81,8 +81,7 @@ def test_every_route_is_known_here():
     """A route that is added is added to these tests, or this one fails."""
     paths = {
         (route.path.removeprefix("/api").replace("{dag_id}", "line").replace("{txid}", "1"), *route.methods)
-        for route in make().routes
-        if route.path not in FILES
+        for route in api_routes()
     }
     assert {path for path, method in paths if method == "GET"} == set(READS)
     assert {path for path, method in paths if method == "POST"} == set(MOVED)

@@ -8,10 +8,9 @@ from fastapi.dependencies.models import Dependant
 from fastapi.routing import APIRoute
 
 from ratchet.page.access import MAY_MOVE, MAY_READ, own_site
-from ratchet.page.app import make
-from ratchet.page.assets import FILES
+from tests.page_routes import api_routes
 
-ROUTES = [route for route in make().routes if getattr(route, "path", None) not in FILES]
+ROUTES = api_routes()
 OF_NO_PIPELINE = {"/api/pipelines", "/api/lag", "/api/source-differences", "/api/openapi.json"}
 """What these give is cut to what the user may read."""
 
@@ -23,7 +22,9 @@ def asks(of: Dependant) -> set[object]:
 
 @pytest.mark.parametrize("route", ROUTES, ids=lambda route: route.path)
 def test_a_route_asks_who_may_do_what_it_does(route):
-    assert isinstance(route, APIRoute), "another application, mounted here, would ask nobody"
+    assert isinstance(getattr(route, "original_route", route), APIRoute), (
+        "another application, mounted here, would ask nobody"
+    )
     asked = asks(route.dependant)
     assert get_user in asked
     if route.methods == {"POST"}:
