@@ -18,7 +18,7 @@ from tests.unit.test_extras import DELTA, pipeline
     [
         ("Airflow", "3.2.1", "fault"),
         ("Airflow", "3.2.2", "ok"),
-        ("Airflow", "3.3.9+vendor.1", "ok"),
+        ("Airflow", "3.4.9+vendor.1", "ok"),
         ("Airflow", "3.10.0", "warning"),
         ("Spark", "3.5.7", "fault"),
         ("Spark", "4.1.1-amzn-0", "ok"),
