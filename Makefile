@@ -1,7 +1,7 @@
 # Everything is installed below this checkout: .venv (Python), .jars (Java), .state (the servers' data).
 .DEFAULT_GOAL := help
 SHELL := /bin/bash
-PYTHON ?= $(firstword $(foreach p,python3.11 python3.12 python3.13 python3,$(shell command -v $(p))))
+PYTHON ?= $(firstword $(foreach p,python3.11 python3.12 python3.13 python3.14 python3,$(shell command -v $(p))))
 PY := .venv/bin/python
 # uv does not read pip's configuration, so a package mirror configured for pip is passed on.
 PIP_INDEX = $${PIP_INDEX_URL:-$$($(PY) -m pip config get global.index-url 2> /dev/null)}
@@ -152,8 +152,8 @@ lock:  ## update requirements.txt and the tests' locks from pyproject.toml
 # Nothing is resolved here, so no upstream release can change the result: --no-deps installs exactly the lock, and
 # --no-build-isolation builds source distributions with the locked setuptools.
 .venv/.installed: requirements.txt pyproject.toml
-	@p="$(PYTHON)"; if [ -z "$$p" ] || ! "$$p" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))'; then \
-	  echo "ratchet needs Python 3.11, 3.12 or 3.13, but found $${p:-none}. Install a supported version, or run: make PYTHON=/path/to/python3.11" >&2; exit 1; fi
+	@p="$(PYTHON)"; if [ -z "$$p" ] || ! "$$p" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))'; then \
+	  echo "ratchet needs Python 3.11 to 3.14, but found $${p:-none}. Install a supported version, or run: make PYTHON=/path/to/python3.11" >&2; exit 1; fi
 	@echo "installing Python packages into .venv (about 2 GB)"
 	@"$(PYTHON)" -m venv .venv || { echo "Python cannot create a virtual environment; Debian: apt-get install python3-venv" >&2; exit 1; }
 	@awk '/^[a-z]/ { wanted = /^(uv|setuptools|cython)==/ } wanted' requirements.txt > .venv/installer.txt

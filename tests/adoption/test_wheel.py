@@ -71,7 +71,7 @@ def test_the_wheel_holds_the_whole_ratchet_package_and_nothing_else(wheel):
 @pytest.mark.all
 @pytest.mark.timeout(1200)
 def test_the_demo_runs_from_a_git_url_on_the_newest_versions(scratch):
-    shell = Shell.create(scratch / "git-demo", CHECKOUT / "tests/newest/requirements.txt", find_python("3.13"))
+    shell = Shell.create(scratch / "git-demo", CHECKOUT / "tests/newest/requirements.txt", find_python("3.14"))
     commit = run("git", "rev-parse", "HEAD", cwd=CHECKOUT).strip()
     shell.env["SOURCE"] = f"airflow-provider-ratchet[demo] @ git+file://localhost{CHECKOUT}@{commit}"
     output = shell.run('pip install --no-build-isolation "$SOURCE"; CI=true ratchet demo')

@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.environments import install, run_pytest, write_lock
 
 LOCK = Path(__file__).with_name("requirements.txt")
-PYTHON = "3.13"
+PYTHON = "3.14"
 
 if __name__ == "__main__":
     if sys.argv[1:] == ["--lock"]:

@@ -94,7 +94,7 @@ def kind_of_function(function: object, named: str) -> Kind:
         return Kind.FRAMES
     try:
         # What has some of its arguments already, or is an object that can be called, has its annotations within.
-        annotated = get_type_hints(getattr(function, "func", function)).get(first.name)
+        annotated = get_type_hints(getattr(function, "func", function)).get(first.name, first.annotation)
     except (NameError, AttributeError, TypeError):
         # Imported for type checkers alone.
         annotated = first.annotation

@@ -20,7 +20,7 @@ class Range:
 
 
 SUPPORTED = {
-    "Python": Range("3.11", "3.13"),
+    "Python": Range("3.11", "3.14"),
     "Airflow": Range("3.2.2", "3.4"),
     "Spark": Range("4.0", "4.3"),
     "SQLAlchemy": Range("2.0", "2.1"),
