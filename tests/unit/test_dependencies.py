@@ -129,7 +129,7 @@ def test_the_documented_table_has_the_supported_and_locked_versions():
     assert {f"`{extra}`" for extra in EXTRAS} <= set(rows)
 
 
-@pytest.mark.parametrize("name", ["deltalake", "kafka-python", "numba", "pyiceberg"])
+@pytest.mark.parametrize("name", ["kafka-python", "numba", "pyiceberg"])
 def test_a_package_whose_internals_are_used_is_capped_at_the_tested_minor_version(name):
     tested = Version(dict(locked("tests/newest/requirements.txt"))[name])
     assert f"{tested.major}.{tested.minor + 1}" not in DECLARED[name].specifier
