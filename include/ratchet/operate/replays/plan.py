@@ -125,7 +125,8 @@ def describe(preview: ReplayPlan) -> list[str]:
         lines += [f"  {describe_summary(each, preview.timezone)}" for each in preview.transactions]
         if len(preview.txids) > LISTED:
             lines.append(f"  and {counted(len(preview.txids) - LISTED, 'more transaction')}")
-        lines.append(f"{name}: rows now: {', '.join(f'{rows:,} in {sink}' for sink, rows in preview.rows.items())}")
+        rows = ", ".join(f"{count:,} to {sink}" for sink, count in preview.rows.items())
+        lines.append(f"{name}: rows that these transactions wrote: {rows}")
     else:
         lines.append(f"{name}: nothing would be replayed")
     if preview.pending:
