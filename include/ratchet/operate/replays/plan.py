@@ -125,8 +125,8 @@ def describe(preview: ReplayPlan) -> list[str]:
         lines += [f"  {describe_summary(each, preview.timezone)}" for each in preview.transactions]
         if len(preview.txids) > LISTED:
             lines.append(f"  and {counted(len(preview.txids) - LISTED, 'more transaction')}")
-        rows = ", ".join(f"{count:,} to {sink}" for sink, count in preview.rows.items())
-        lines.append(f"{name}: rows that these transactions wrote: {rows}")
+        rows = ", ".join(f"{count:,} in {sink}" for sink, count in preview.rows.items())
+        lines.append(f"{name}: rows of these transactions: {rows}")
     else:
         lines.append(f"{name}: nothing would be replayed")
     if preview.pending:
