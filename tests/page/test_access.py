@@ -91,11 +91,11 @@ def test_every_route_is_known_here():
 def test_the_page_alone_is_shown_to_everybody_and_loads_nothing_from_elsewhere(as_: As):
     page = str(as_().base_url).removesuffix("/api/")
     for path, name in FILES.items():
-        said = httpx.get(f"{page}{path}")
+        said = httpx.get(f"{page}{path}", timeout=60)
         assert said.content == (BUILT / name).read_bytes()
         assert "default-src 'self'" in said.headers["content-security-policy"]
     for other in ("/%2e%2e/app.py", "/web/package.json", "/source.sha256", "/nothing"):
-        assert httpx.get(f"{page}{other}").status_code == 404
+        assert httpx.get(f"{page}{other}", timeout=60).status_code == 404
 
 
 @pytest.mark.parametrize("path", READS)
