@@ -154,7 +154,8 @@ def describe(spec: Pipeline, warnings: Sequence[str] = ()) -> str:
     """What the DAG's page says: what is read, what is written, the caps, and what a clear does."""
     lines = [
         *([spec.description, ""] if spec.description else []),
-        "Each run is one transaction: it takes a range of offsets, and all its rows become visible at once, in order.",
+        "Runs load the records in transactions over fixed offsets, and all rows of a transaction become visible at "
+        "once. A run that loads a backlog or replays a period can commit several transactions, one at a time.",
         "",
         *_warnings(warnings),
         "### Reads",
