@@ -85,6 +85,7 @@ nav:
       - operations/ui.md
       - operations/runbook.md
       - operations/replay.md
+      - operations/release.md
       - operations/preview.md
       - operations/changes.md
       - operations/kept-records.md
@@ -103,6 +104,9 @@ nav:
       - reference/types.md
       - reference/generated-specs.md
       - reference/scheduling.md
+      - reference/transaction-sizes.md
+      - reference/replay.md
+      - reference/mirror-checks.md
       - reference/connections.md
       - reference/destinations.md
       - reference/errors.md
