@@ -1,5 +1,5 @@
 site_name: ratchet
-site_description: Airflow DAG runs as exactly-once transactions over Kafka ranges, Spark jobs and PostgreSQL
+site_description: Exactly-once loading of Kafka topics into PostgreSQL with Airflow and Spark
 docs_dir: docs
 site_dir: .state/site
 use_directory_urls: false
