@@ -115,7 +115,7 @@ mutants: install  ## run mutation tests on the protocol code; MUTANTS=200 SEED=1
 fuzz: install  ## fuzz the parsers, with bounds checks; TARGET=batches|avro|protobuf|json|csv|sql MINUTES=10 SEED=1
 	@$(PY) -m tests.fuzz $(if $(TARGET),--target $(TARGET)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
-bench: install  ## compare throughput under Airflow with Flink and Structured Streaming; WORKS=append,wide RUNS=3 RECORDS=8000000 CONTESTANTS=ratchet
+bench: install  ## compare throughput under Airflow with Flink, Structured Streaming and Kafka Connect; WORKS=append,wide RUNS=3 RECORDS=8000000 CONTESTANTS=ratchet
 	@$(PY) -m benchmarks.end_to_end $(if $(WORKS),--works $(WORKS)) $(if $(RUNS),--runs $(RUNS)) $(if $(RECORDS),--records $(RECORDS)) $(if $(CONTESTANTS),--contestants $(CONTESTANTS))
 
 bench-threads: install  ## measure throughput with threads in place of Airflow, for profiling; WORKS=append,commit RUNS=3 RECORDS=4000000

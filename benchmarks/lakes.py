@@ -19,13 +19,13 @@ if TYPE_CHECKING:
     from ratchet.destinations.port import Destination, Owner, Reach
 
 KINDS = ("parquet", "delta", "iceberg")
-CATALOG = "bench_lakehouse"
+CATALOG, TABLE = "bench_lakehouse", "bench.rows"
 
 
 def destination(kind: str, folder: str) -> Destination:
     """Return a destination of the kind, all of whose files are in the folder."""
     if kind == "iceberg":
-        return Iceberg("bench.rows", catalog=CATALOG)
+        return Iceberg(TABLE, catalog=CATALOG)
     return (Files if kind == "parquet" else DeltaLake)(f"{folder}/{kind}")
 
 
@@ -50,9 +50,7 @@ def batches(kind: str, folder: Path) -> Iterator[pa.RecordBatch]:
     if kind == "iceberg":
         from pyiceberg.catalog import load_catalog
 
-        return (
-            load_catalog(CATALOG, **catalog_properties(folder)).load_table("bench.rows").scan().to_arrow_batch_reader()
-        )
+        return load_catalog(CATALOG, **catalog_properties(folder)).load_table(TABLE).scan().to_arrow_batch_reader()
     if kind == "delta":
         from deltalake import DeltaTable
 

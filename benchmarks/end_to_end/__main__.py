@@ -1,4 +1,4 @@
-"""Measures throughput through Airflow with default settings, beside Flink and Structured Streaming.
+"""Measures throughput through Airflow, beside Flink, Structured Streaming and Kafka Connect.
 
 The results are saved in .state/bench-airflow/result.json, and the input topics are kept for the next run.
 """
@@ -16,13 +16,13 @@ from typing import Any
 import psycopg
 
 from benchmarks.command import console
-from benchmarks.end_to_end import airflow_runs, flink, report
+from benchmarks.end_to_end import airflow_runs, flink, kafka_connect, report
 from benchmarks.end_to_end.contestants import Contest
 from benchmarks.end_to_end.orders import contest as orders
 from benchmarks.end_to_end.orders.workloads import ORDERS, VARIANTS
-from benchmarks.end_to_end.workloads import CONTESTANTS, FLINK, STREAMING, THREADS, WORKLOADS
+from benchmarks.end_to_end.workloads import CONTESTANTS, FLINK, KAFKA_CONNECT, STREAMING, THREADS, WORKLOADS
 from benchmarks.works import WORKS as THREADED_WORKLOADS
-from ratchet.dev.stack import CHECKOUT, CORES, Stack
+from ratchet.dev.stack import CHECKOUT, CORES, Stack, jars
 
 HOME = CHECKOUT / ".state" / "bench-airflow"
 ALL_WORKLOADS = ORDERS | WORKLOADS
@@ -46,9 +46,9 @@ def main() -> None:
         raise SystemExit("The selected contestants run none of the selected workloads. Change WORKS or CONTESTANTS.")
     needed = set().union(*entrants.values())
     servers = {"postgres", "kafka"}
-    if needed - {FLINK, STREAMING}:
+    if needed - {FLINK, STREAMING, KAFKA_CONNECT}:
         servers.add("connect")
-    if needed - {FLINK, STREAMING, THREADS}:
+    if needed - {FLINK, STREAMING, KAFKA_CONNECT, THREADS}:
         servers.add("airflow")
 
     # Without this, SIGTERM would skip the stack's shutdown and leave Airflow's workers running.
@@ -62,6 +62,8 @@ def main() -> None:
     }
     if FLINK in needed:
         flink.build(HOME / "flink")
+    if KAFKA_CONNECT in needed:
+        jars.fetch(CHECKOUT, [kafka_connect.JARS])
     deployed = [WORKLOADS[name].for_contestant(each) for name in entrants.keys() - ORDERS for each in entrants[name]]
     env = airflow_runs.write_project(HOME / "project", deployed, options.records)
     for name in entrants.keys() & ORDERS:

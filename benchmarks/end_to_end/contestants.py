@@ -18,8 +18,9 @@ from benchmarks.bench import Bench
 from benchmarks.drain import Drain
 from benchmarks.end_to_end import airflow_runs, checks, flink, memory
 from benchmarks.end_to_end.cpu import CpuMeter
+from benchmarks.end_to_end.kafka_connect import KafkaConnect
 from benchmarks.end_to_end.specs import OUTPUT_PREFIX, build_spec
-from benchmarks.end_to_end.workloads import FLINK, STREAMING, THREADS, Workload
+from benchmarks.end_to_end.workloads import FLINK, KAFKA_CONNECT, STREAMING, THREADS, Workload
 from benchmarks.streaming import APPENDED, STAGING
 from benchmarks.table import PLAIN_COLUMNS, append, checkpoint, make, renew, spec_of
 from benchmarks.works.accumulate import check_totals
@@ -43,13 +44,13 @@ class Measurement:
     cpu: dict[str, float]
     """CPU seconds of the machine and of each process group."""
     counts: dict[str, int] = field(default_factory=dict)
-    """The numbers of Airflow tasks, DAG runs, transactions and slices, and the size of kept records."""
+    """The numbers of Airflow tasks, DAG runs, transactions, slices and snapshots, and the size of kept records."""
     worker_mib: int | None = None
     """The peak resident memory of the largest Spark Python worker."""
 
 
 class Contest(Bench):
-    """A Bench that also has Airflow and Flink."""
+    """A Bench that also has Airflow, Flink and Kafka Connect."""
 
     def measure(self, workload: Workload, contestants: Sequence[str]) -> dict[str, dict[str, list[Measurement]]]:
         """Return the measurements by phase and contestant, without the warm-up."""
@@ -76,6 +77,10 @@ class Contest(Bench):
     def _flink(self) -> flink.Flink:
         return self._guests.enter_context(flink.Flink(self.stack, self.stack.home / "flink"))
 
+    @cached_property
+    def _kafka_connect(self) -> KafkaConnect:
+        return self._guests.enter_context(KafkaConnect(self.stack, self.tell))
+
     def _run(self, contestant: str, workload: Workload, is_warmup: bool) -> list[Measurement]:
         """Return one measurement for each phase of the workload."""
         has_update = len(workload.phases) > 1
@@ -88,6 +93,8 @@ class Contest(Bench):
             return self._run_flink(workload, phases)
         if contestant == STREAMING:
             return [self._run_streaming(workload, backlog)]
+        if contestant == KAFKA_CONNECT:
+            return [self._run_kafka_connect(workload, backlog)]
         if contestant == THREADS:
             return [self._run_threads(workload, backlog)]
         return self._run_ratchet(workload, phases, is_warmup)
@@ -152,6 +159,12 @@ class Contest(Bench):
         flink.roll_back_leftovers(self.url)
         self._execute("drop table {}", flink.TABLE)
         return measurements
+
+    def _run_kafka_connect(self, workload: Workload, backlog: Backlog) -> Measurement:
+        lakes.empty(airflow_runs.LAKES)
+        measurement = Measurement(*self._kafka_connect.run(backlog, airflow_runs.LAKES))
+        self._check_lake(workload, backlog)
+        return measurement
 
     def _run_streaming(self, workload: Workload, backlog: Backlog) -> Measurement:
         cpu = CpuMeter(self.stack.pids() | {STREAMING: self.driver.pid})

@@ -33,7 +33,7 @@ def show(console: Console, result: dict[str, Any]) -> None:
     throughput = Table(
         "workload", "records", "contestant", "each run (s)", "seconds", "records/s", "CPU s", "worker MiB", title=title
     )
-    profile = Table("workload", "contestant", "Airflow", "CPU seconds by process group", title="Profile (medians)")
+    profile = Table("workload", "contestant", "counts", "CPU seconds by process group", title="Profile (medians)")
     aims = Table("workload", "aim", "measured", "met", title="Aims")
     for workload, summary in result["works"].items():
         records = summary["records"]

@@ -13,9 +13,11 @@ DELTA, UPSERT, ONE_TOPIC = OTHER_WORKLOADS = ("delta", "upsert", "partitions")
 """Contestants that are ratchet through Airflow with another workload."""
 RATCHET, FLINK, STREAMING, THREADS = "ratchet", "flink", "streaming", "threads"
 """ratchet through Airflow, Flink, Structured Streaming, and ratchet with threads for Airflow."""
+KAFKA_CONNECT = "kafka_connect"
+"""Apache Iceberg's sink in Kafka Connect."""
 KEEPING = "keeping"
 """ratchet through Airflow with `keep_records`."""
-CONTESTANTS = (RATCHET, KEEPING, FLINK, STREAMING, THREADS, *OTHER_WORKLOADS)
+CONTESTANTS = (RATCHET, KEEPING, FLINK, STREAMING, KAFKA_CONNECT, THREADS, *OTHER_WORKLOADS)
 
 
 @dataclass(frozen=True)
@@ -85,7 +87,7 @@ WORKLOADS = {
         Workload("first", {UPSERT: 1}, divisor=4, source=RandomKeys),
         Workload("parquet", {STREAMING: 2.5}),
         Workload("delta", {STREAMING: 2.5}),
-        Workload("iceberg", {DELTA: 0.834}),
+        Workload("iceberg", {KAFKA_CONNECT: 2, DELTA: 0.834}),
         Workload("kafka", {STREAMING: 1.5}),
         Workload("kafka_to", {STREAMING: 0.8}),
         Workload("partitions", {}, divisor=4, partitions=100),

@@ -7,6 +7,7 @@
     <conf name="connect" description="Debezium's connectors and a worker for them, 53 MB, which only test-all runs"/>
     <conf name="bench" description="only for the benchmarks beside Structured Streaming: over JDBC, into Delta Lake, from Avro"/>
     <conf name="flink" description="Apache Flink and its Kafka and JDBC connectors, only for `make bench`"/>
+    <conf name="iceberg-sink" description="Apache Iceberg's sink for Kafka Connect and a worker for it, only for `make bench`"/>
     <!-- 3.x needs Java 21, and 17 is enough for all the rest. -->
     <conf name="registry" description="a registry of schemas with all it needs, 139 MB, for `make test-all`"/>
     <!-- Before 4.0 it looked for the object and then wrote it: of several conditional PUTs at once several succeeded. -->
@@ -27,7 +28,13 @@
     <dependency org="io.debezium" name="debezium-connector-postgres" rev="3.6.1.Final" conf="connect->default"/>
     <dependency org="io.debezium" name="debezium-connector-mysql" rev="3.6.1.Final" conf="connect->default"/>
     <dependency org="io.apicurio" name="apicurio-registry-utils-converter" rev="2.6.13.Final" conf="connect->default"/>
-    <dependency org="org.apache.kafka" name="connect-runtime" rev="4.3.1" conf="connect->default"/>
+    <dependency org="org.apache.kafka" name="connect-runtime" rev="4.3.1" conf="connect->default;iceberg-sink->default"/>
+    <dependency org="org.apache.iceberg" name="iceberg-kafka-connect" rev="1.12.0" conf="iceberg-sink->default"/>
+    <dependency org="org.apache.iceberg" name="iceberg-parquet" rev="1.12.0" conf="iceberg-sink->default"/>
+    <dependency org="org.apache.iceberg" name="iceberg-orc" rev="1.12.0" conf="iceberg-sink->default"/>
+    <dependency org="org.apache.hadoop" name="hadoop-client-api" rev="3.5.0" conf="iceberg-sink->default"/>
+    <dependency org="org.apache.hadoop" name="hadoop-client-runtime" rev="3.5.0" conf="iceberg-sink->default"/>
+    <dependency org="org.xerial" name="sqlite-jdbc" rev="3.54.1.0" conf="iceberg-sink->default" transitive="false"/>
     <!-- Structured Streaming beside Delta Lake as a destination. -->
     <dependency org="io.delta" name="delta-spark_4.2_2.13" rev="4.4.0" conf="bench->default" transitive="false"/>
     <dependency org="io.delta" name="delta-storage" rev="4.4.0" conf="bench->default" transitive="false"/>
@@ -40,6 +47,7 @@
     <dependency org="org.apache.flink" name="flink-connector-jdbc-core" rev="4.0.0-2.0" conf="flink->default"/>
     <dependency org="org.apache.flink" name="flink-connector-jdbc-postgres" rev="4.0.0-2.0" conf="flink->default"/>
     <dependency org="org.slf4j" name="slf4j-simple" rev="1.7.36" conf="flink->default"/>
+    <dependency org="org.slf4j" name="slf4j-simple" rev="2.0.18" conf="iceberg-sink->default"/>
     <dependency org="io.apicurio" name="apicurio-registry-app" rev="2.6.13.Final" conf="registry->default" transitive="false">
       <artifact name="apicurio-registry-app" type="tar.gz" ext="tar.gz" m:classifier="all"/>
     </dependency>
