@@ -18,6 +18,7 @@ from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
 from ratchet.operate.project.pipeline_warnings import PipelineWarnings
 from ratchet.spec.loading import load_pipeline, modules, read_specs
 from ratchet.spec.periods import PERIODS_DAG
+from ratchet.spec.pipeline import Pipeline
 
 MAINTENANCE = "ratchet_maintenance"
 BROKEN_SPECS = "ratchet_broken_specs"
@@ -32,14 +33,39 @@ def create_dags() -> dict[str, DAG]:
     wanted = get_parsing_context().dag_id
     if wanted == MAINTENANCE:
         return {MAINTENANCE: _maintenance_dag()}
-    if wanted == OPTIMIZE_DAG:
-        return {OPTIMIZE_DAG: optimize_dag()}
-    if wanted == PERIODS_DAG:
-        return {PERIODS_DAG: periods_dag()}
-    if wanted and wanted != BROKEN_SPECS:
-        return {wanted: make_dag(load_pipeline(wanted))}
-    dags = {MAINTENANCE: _maintenance_dag()}
+    if wanted == BROKEN_SPECS:
+        return {BROKEN_SPECS: _broken_specs_dag(spec_problems())}
+    dags, problems = pipeline_dags()
+    if not wanted:
+        dags[MAINTENANCE] = _maintenance_dag()
+    if problems:
+        dags[BROKEN_SPECS] = _broken_specs_dag(problems)
+    return dags
+
+
+def pipeline_dags() -> tuple[dict[str, DAG], list[str]]:
+    """Return the DAGs of the pipelines, lake upkeep and periods by id, and a message for each invalid spec."""
+    if wanted := get_parsing_context().dag_id:
+        build = {OPTIMIZE_DAG: optimize_dag, PERIODS_DAG: periods_dag}.get(wanted)
+        return {wanted: build() if build else make_dag(load_pipeline(wanted))}, []
     specs, problems = read_specs()
+    dags, rejections = _build(specs)
+    if any(map(with_upkeep, specs.values())):
+        dags[OPTIMIZE_DAG] = optimize_dag()
+    if any(spec.close for spec in specs.values()):
+        dags[PERIODS_DAG] = periods_dag()
+    return dags, problems + rejections
+
+
+def spec_problems() -> list[str]:
+    """Return a message for each spec that gets no DAG, without registering any DAG."""
+    specs, problems = read_specs()
+    return problems + _build(specs)[1]
+
+
+def _build(specs: dict[str, Pipeline]) -> tuple[dict[str, DAG], list[str]]:
+    dags: dict[str, DAG] = {}
+    problems: list[str] = []
     warnings = PipelineWarnings(specs.values())
     for name, spec in specs.items():
         problem = (
@@ -55,13 +81,7 @@ def create_dags() -> dict[str, DAG]:
                 problem = f"Airflow rejects its DAG: {error}"
         if problem is not None:
             problems.append(f"{name}: {problem}")
-    if any(map(with_upkeep, specs.values())):
-        dags[OPTIMIZE_DAG] = optimize_dag()
-    if any(spec.close for spec in specs.values()):
-        dags[PERIODS_DAG] = periods_dag()
-    if problems or wanted:
-        dags[BROKEN_SPECS] = _broken_specs_dag(problems)
-    return dags
+    return dags, problems
 
 
 def _maintenance_dag() -> DAG:
