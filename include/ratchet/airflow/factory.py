@@ -199,6 +199,8 @@ def _replay_limit(spec: Pipeline) -> str:
         return "The ledger keeps the records for this without a time limit."
     if spec.keep_records:
         return f"The ledger keeps the records for this for {_days(spec.keep_records)} after the commit."
+    if not any(sink.is_compacted for sink in all_sinks_of(spec)):
+        return "This needs the records in Kafka."
     return f"This works for {_days(spec.keep_deltas)} after the commit, if Kafka still has the records."
 
 

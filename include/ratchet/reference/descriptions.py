@@ -99,7 +99,10 @@ FIELDS: Mapping[type, Mapping[str, str]] = {
         "max_failures": (
             "The number of failed runs of one transaction after which the pipeline halts. Outages do not count."
         ),
-        "keep_deltas": "How long a committed transaction can be replayed. Older deltas are compacted.",
+        "keep_deltas": (
+            "How long a committed transaction can be replayed, if the pipeline has a keyed sink. Older deltas are "
+            "compacted."
+        ),
         "plan": (
             'How far a run reads: `"stable"` to Kafka\'s last stable offset, or `"interval"` to the end of the run\'s '
             "data interval, by record timestamp."
