@@ -50,11 +50,15 @@ def _write_note(dag_run: Any) -> None:
         # Airflow 3.4 keeps the XComs of earlier attempts, and hides them only from the session's queries.
         newest = XComModel.get_many(dag_ids=dag_run.dag_id, run_id=dag_run.run_id, key=SUMMARY, limit=1)
         summary = session.scalar(newest.with_only_columns(newest.column_descriptions[0]["entity"].value))
-        if not isinstance(summary, str):
+        if not isinstance(summary, str) and not dag_run.clear_number:
             return
         same = DagRunNote.dag_run_id == dag_run.id
         note = conn.execute(select(DagRunNote.content).where(same)).first()
-        if note is None:
+        if not isinstance(summary, str):
+            # A cleared run that has nothing to report must not keep the error of its earlier attempt.
+            if note and _MARKER in (note.content or ""):
+                conn.execute(update(DagRunNote).where(same).values(content=merged(note.content, "") or None))
+        elif note is None:
             conn.execute(insert(DagRunNote).values(dag_run_id=dag_run.id, content=merged(None, summary)))
         else:
             conn.execute(update(DagRunNote).where(same).values(content=merged(note.content, summary)))
