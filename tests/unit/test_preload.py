@@ -87,6 +87,17 @@ def test_the_installed_plugin_preloads_only_what_a_process_forks(tmp_path: Path,
     assert said(tmp_path, f"{setup}\nimport ratchet.airflow.plugin\nprint(json.dumps({modules}))") == expected
 
 
+def test_a_task_whose_worker_is_no_fork_of_the_scheduler_preloads_nothing(tmp_path: Path):
+    script = """
+import multiprocessing
+task = "import sys, ratchet.airflow.plugin; print(str([sys.argv[1] == 'scheduler', 'pyspark' in sys.modules]).lower())"
+worker = multiprocessing.get_context("forkserver").Process(target=exec, args=(task, {}))
+worker.start()
+worker.join()
+"""
+    assert said(tmp_path, script) == [True, False]
+
+
 @pytest.mark.all
 def test_tasks_inherit_what_they_would_each_load_but_no_catalog_settings(tmp_path: Path):
     script = """

@@ -6,6 +6,7 @@ Users' code is never preloaded. If ratchet's own files change, a fork drops its 
 from __future__ import annotations
 
 import logging
+import multiprocessing
 import os
 import sys
 from collections.abc import Iterator, Sequence
@@ -83,7 +84,9 @@ def _modules_for(command: Sequence[str]) -> tuple[str, ...]:
     from airflow.configuration import conf
 
     if "scheduler" in command:
-        return _FOR_TASKS if "LocalExecutor" in conf.get("core", "executor") else ()
+        # From Python 3.14, workers are not forks of the scheduler, so each task loads the plugin under its arguments.
+        is_task = multiprocessing.parent_process() is not None
+        return _FOR_TASKS if "LocalExecutor" in conf.get("core", "executor") and not is_task else ()
     # With lazy loading, a Celery worker leaves plugins to its forks, and every task of every DAG would pay.
     return () if conf.getboolean("core", "lazy_load_plugins") else _FOR_TASKS
 

@@ -170,6 +170,8 @@ class Airflow:
             # A warm run of four short tasks takes half as long with these than with the defaults.
             "SCHEDULER__SCHEDULER_IDLE_SLEEP_TIME": 0.25,
             "WORKERS__MIN_HEARTBEAT_INTERVAL": 1,
+            # With the default of Python 3.14, tasks would not inherit the preloaded libraries.
+            "SCHEDULER__MP_START_METHOD": "fork",
             # What a killed server leaves behind is found as soon as its heartbeats are known to be over: by default
             # Airflow looks only every five minutes for the tasks of a scheduler that is gone.
             "SCHEDULER__ORPHANED_TASKS_CHECK_INTERVAL": 10,
