@@ -46,10 +46,19 @@ def test_pandas_corrects_only_the_selected_flights():
     assert proof.monthly_delays(flights, records["month"] == 2) == {2: 10, 3: 17}
 
 
-def test_correction_lasts_as_long_as_the_data(tmp_path, monkeypatch):
+@pytest.fixture
+def importable_project(tmp_path, monkeypatch):
+    """Create the demo's project. While its spec package is imported, it hides the checkout's examples."""
     project.create(tmp_path)
     monkeypatch.syspath_prepend(tmp_path / "dags")
     monkeypatch.delitem(sys.modules, "ratchet_jobs", raising=False)
+    yield
+    for name in [name for name in sys.modules if name.partition(".")[0] in ("ratchet_pipelines", "ratchet_jobs")]:
+        del sys.modules[name]
+
+
+@pytest.mark.usefixtures("importable_project")
+def test_correction_lasts_as_long_as_the_data(tmp_path):
     spec = load_pipeline("flights").model_copy(update={"transform": "ratchet_jobs.flights:transform"})
     correction, original = Correction(None, spec, tmp_path), spec.transform_hash
     assert correction.is_possible
