@@ -183,7 +183,7 @@ def recompute(
             where = f"transaction {parts[0].txid}"
             other = next((part.code_hash for part in parts if part.code_hash != spec.code_hash), None)
             if other or any((part.txid, part.revision) in outdated for part in parts):
-                code = f"code version {other}, not {spec.code_hash}" if other else "other imported modules"
+                code = f"code version {other}, not {spec.code_hash}" if other else "other modules or data files"
                 say(f"{where} was committed with {code}: not recomputed")
                 omitted["the code has changed"].add(parts[0].txid)
                 continue

@@ -36,7 +36,7 @@ def summarize(result: ActionResult) -> list[str]:
 def summarize_replaced(current: Replaced, spec: Pipeline, first: int, last: int, *, voided: bool) -> list[str]:
     """Describe the results that a replay would replace."""
     options = f"--from {first} --to {last}{' --voided' if voided else ''} --dry-run"
-    remark = " (imported modules have changed)" if current.imports_changed else " (unchanged)"
+    remark = " (imported modules or data files have changed)" if current.imports_changed else " (unchanged)"
     return [
         f"Replaces: {_rows(current.rows)}, from {counted(current.records, 'record')}",
         *(

@@ -1,15 +1,16 @@
 """Records each code version's formats, routes and imports, so that results can be compared with the deployed code.
 
-`code_hash` omits sibling packages, so each revision also has an `imports_hash`. It decides staleness, but never blocks
-a vote or commit. An empty one matches any other, because a package can be installed on one host and local on another.
+`code_hash` omits sibling packages and data files, so each revision also has an `imports_hash`. It decides staleness,
+but never blocks a vote or commit. Its parts cover the modules, the data files of the code's own packages, and those of
+sibling packages. An empty part matches any other, because a package can be installed on one host and local on another.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any, cast
 
-from sqlalchemy import ColumnElement, Connection, Executable, exists, func, select, true, update
+from sqlalchemy import ColumnElement, Connection, Executable, and_, case, exists, func, select, true, update
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.ledger import record_erasures
@@ -26,54 +27,74 @@ from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.stored_formats import to_json
 
 _MIXED = "mixed"
-"""The `imports_hash` of an epoch whose slices may have run different versions."""
+"""A part of the `imports_hash` of an epoch whose slices may have run different versions."""
+_SEPARATOR, _PARTS = ":", 3
 
 
 def imports_hash(spec: Pipeline) -> str:
-    """Hash the project modules that the transforms, two-phase sinks and committers import, as they are on disk."""
-    return code.imports_hash([*spec.worker_modules, *(each.function.partition(":")[0] for each in spec.committers)])
+    """Hash the project modules that the spec's code imports, and the data files that Spark's workers can read."""
+    modules = code.imports_hash([*spec.worker_modules, *(each.function.partition(":")[0] for each in spec.committers)])
+    return _SEPARATOR.join([modules, *code.data_hashes(spec.worker_modules)]).rstrip(_SEPARATOR)
 
 
 def same_code(conn: Connection, row: Transaction, other: Transaction | Pipeline) -> bool:
-    """Return whether a revision has the same spec, code and imported modules as another one, or as the deployment."""
+    """Return whether a revision has the same spec, code, modules and data files as another one, or the deployment."""
     if row.code_hash != other.code_hash:
         return False
-    is_revision = isinstance(other, Transaction)
-    digest = conn.scalar(select(_recorded_imports()).where(is_row(other))) if is_revision else imports_hash(other)
-    return not digest or (digest != _MIXED and bool(conn.scalar(select(_has_imports(digest)).where(is_row(row)))))
+    if isinstance(other, Transaction):
+        parts: Sequence[str] = conn.execute(select(*map(_recorded, range(_PARTS))).where(is_row(other))).one()
+    else:
+        parts = _parts(imports_hash(other))
+    return not any(parts) or (_MIXED not in parts and bool(conn.scalar(select(_has_imports(parts)).where(is_row(row)))))
 
 
 def is_current(spec: Pipeline) -> ColumnElement[bool]:
-    """Return the condition that a row of `transactions` has the deployed spec, code and imported modules."""
-    return (transactions.c.code_hash == spec.code_hash) & _has_imports(imports_hash(spec))
+    """Return the condition that a row of `transactions` has the deployed spec, code, modules and data files."""
+    return (transactions.c.code_hash == spec.code_hash) & _has_imports(_parts(imports_hash(spec)))
 
 
-def _has_imports(digest: str) -> ColumnElement[bool]:
-    return _recorded_imports().in_(["", digest]) if digest else true()
+def _parts(digest: str | None) -> list[str]:
+    return [*(digest or "").split(_SEPARATOR), *[""] * _PARTS][:_PARTS]
 
 
-def _recorded_imports() -> ColumnElement[str]:
+def _has_imports(parts: Sequence[str]) -> ColumnElement[bool]:
+    return and_(true(), *(_recorded(index).in_(["", part]) for index, part in enumerate(parts) if part))
+
+
+def _recorded(index: int) -> ColumnElement[str]:
+    """Return one part of a row's hash, or of the hash that `migrate` assumed for a release that did not record it."""
     t, v = transactions.c, code_versions.c
     assumed = select(v.imports_hash).where(v.pipeline == t.pipeline, v.code_hash == t.code_hash)
-    return func.coalesce(t.imports_hash, assumed.correlate(transactions).scalar_subquery(), "")
+    own = case((t.imports_hash.contains(_SEPARATOR), t.imports_hash)) if index else t.imports_hash
+    digest = func.coalesce(own, assumed.correlate(transactions).scalar_subquery(), "")
+    return func.split_part(digest, _SEPARATOR, index + 1)
 
 
 def record_attempt(conn: Connection, spec: Pipeline, row: Transaction, slice_number: int) -> None:
-    """Update an epoch's `imports_hash` if a slice starts with other modules. The caller has locked the row."""
-    if not row.imports_hash or (digest := imports_hash(spec)) in ("", row.imports_hash):
+    """Update an epoch's `imports_hash` if a slice starts with other files. The caller has locked the row."""
+    if not row.imports_hash:
+        return
+    parts, current = row.imports_hash.split(_SEPARATOR), _parts(imports_hash(spec))
+    changed = [index for index, part in enumerate(parts) if part and current[index] not in ("", part)]
+    if not changed:
         return
     s = slices.c
     others = s.pipeline == row.pipeline, s.txid == row.txid, s.epoch == row.epoch, s.slice != slice_number
     is_mixed = conn.scalar(select(exists().where(*others, s.tried_at.is_not(None))))
-    conn.execute(update(transactions).where(is_row(row)).values(imports_hash=_MIXED if is_mixed else digest))
+    for index in changed:
+        parts[index] = _MIXED if is_mixed else current[index]
+    conn.execute(update(transactions).where(is_row(row)).values(imports_hash=_SEPARATOR.join(parts)))
 
 
 def record_migration(conn: Connection, spec: Pipeline) -> None:
-    """Store the deployed formats and imports for the transactions of earlier releases, which recorded none."""
+    """Store the deployed formats and files for the transactions of earlier releases, which recorded fewer or none."""
     v, code_hash = code_versions.c, spec.code_hash
     record(conn, spec, code_hash)
-    unknown = v.pipeline == spec.name, v.code_hash == code_hash, v.imports_hash.is_(None)
-    conn.execute(update(code_versions).where(*unknown).values(imports_hash=imports_hash(spec) or None))
+    version = v.pipeline == spec.name, v.code_hash == code_hash
+    stored = _parts(conn.scalar(select(v.imports_hash).where(*version)))
+    parts = [old or new for old, new in zip(stored, _parts(imports_hash(spec)), strict=True)]
+    if parts != stored:
+        conn.execute(update(code_versions).where(*version).values(imports_hash=_SEPARATOR.join(parts)))
 
 
 def record(conn: Connection, spec: Pipeline, code_hash: str) -> None:

@@ -26,6 +26,7 @@ from ratchet.extras import DISTRIBUTION, extras_of
 from ratchet.source import cloud_tokens
 from ratchet.spark.version_check import IN_ARCHIVE
 from ratchet.spec import code, project
+from ratchet.spec.data_files import is_shipped
 from ratchet.spec.loading import modules
 from ratchet.spec.pipeline import Pipeline
 
@@ -220,10 +221,10 @@ def package_files(packages: Iterable[str]) -> Iterator[tuple[str, Path]]:
 
 
 def _tree(name: str, path: Path) -> Iterator[tuple[str, Path]]:
-    """Yield the files below a path, following links. Hidden files, such as .env, stay behind."""
+    """Yield the files below a path, following links."""
     if not path.is_dir():
         yield name, path
         return
     for child in path.iterdir():
-        if not child.name.startswith(".") and child.name != "node_modules":
+        if is_shipped(child.name):
             yield from _tree(f"{name}/{child.name}", child)

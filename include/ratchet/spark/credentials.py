@@ -6,12 +6,13 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-SUFFIXES = (".key", ".keytab", ".p12", ".pfx", ".jks", ".keystore")
+from ratchet.spec.data_files import CREDENTIAL_SUFFIXES
+
 _EXAMINED_BYTES = 1_000_000
 
 
 def is_credential(name: str, content: bytes) -> bool:
-    return name.endswith(SUFFIXES) or (not name.endswith((".py", ".pyc")) and b"PRIVATE KEY-----" in content)
+    return name.endswith(CREDENTIAL_SUFFIXES) or (not name.endswith((".py", ".pyc")) and b"PRIVATE KEY-----" in content)
 
 
 def credential_warnings(files: Iterable[tuple[str, Path]]) -> Iterator[str]:

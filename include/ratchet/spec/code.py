@@ -13,6 +13,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from ratchet.errors import SpecError
+from ratchet.spec import data_files
 from ratchet.spec.project import is_installed
 
 PROVIDED = frozenset({"ratchet", "airflow", "pyspark", "py4j", *sys.stdlib_module_names})
@@ -73,6 +74,27 @@ def imports_hash(modules: Sequence[str]) -> str:
         return ""
     sources = (f"{name}={source_hash(name)}" for name in sorted({name for _, name in imported}))
     return sha256(" ".join(sources).encode()).hexdigest()[:16]
+
+
+def data_hashes(modules: Sequence[str]) -> tuple[str, str]:
+    """Hash the data files that the `local_modules` can read in the modules' own packages, and in sibling packages.
+
+    Each hash is "" if there is no such package.
+    """
+    known, own = Found(), {module.partition(".")[0] for module in modules}
+    sources: dict[str, list[bytes]] = {}
+    for name in {name for module in modules for name in local_modules(module)}:
+        if (file := _file(name, known)) and file.is_file():
+            sources.setdefault(name.partition(".")[0], []).append(file.read_bytes())
+
+    def hash_packages(packages: set[str], importers: set[str]) -> str:
+        specs = filter(None, (_spec(package, known) for package in sorted(packages)))
+        folders = [Path(folder) for spec in specs for folder in spec.submodule_search_locations or ()]
+        inside, outside = ([each for top in tops for each in sources.get(top, ())] for tops in (packages, importers))
+        return data_files.hash_of(folders, inside, outside) if folders else ""
+
+    # The first hash must not depend on sibling packages, which another host may have installed.
+    return hash_packages(own, set()), hash_packages(sources.keys() - own, own)
 
 
 def mentions(module: str, word: str) -> bool:

@@ -1,4 +1,4 @@
-"""Editing a module that the transform imports from a sibling package makes results stale."""
+"""Editing a module that the transform imports from a sibling package, or a data file, makes results stale."""
 
 from datetime import UTC, datetime
 from functools import partial
@@ -9,6 +9,7 @@ import pytest
 from ratchet import Append
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import Run
+from ratchet.operate.migrate import migrate
 from ratchet.operate.verify import recompute
 from ratchet.protocol.begin import begin
 from ratchet.protocol.claims import settle
@@ -106,3 +107,80 @@ def test_edit_during_a_transaction(shop, common, slices):
     assert shop.spans() == [(1, 3 if slices == 1 else 4, None)]
     (common / "fees.py").write_text("FEE = 1")
     assert shop.spans() == [(4, 4, None)]
+
+
+READER = """
+from pathlib import Path
+
+import pyarrow as pa
+
+def transform(rows: pa.Table) -> dict[str, pa.Table]:
+    rate = int(Path(__file__).with_name("rates.csv").read_text())
+    return {"plain": pa.table({"id": [rate] * len(rows)} | {c: rows[c] for c in rows.column_names if c != "id"})}
+"""
+
+
+@pytest.fixture
+def rates(common):
+    (common / "job.py").write_text(READER)
+    (common / "rates.csv").write_text("1")
+    return common / "rates.csv"
+
+
+@pytest.fixture
+def priced(open_shop, rates):
+    return open_shop(PLAIN, transform=f"{rates.parent.name}.job:transform")
+
+
+@pytest.mark.slow
+def test_edited_data_file_is_replayed(priced, rates):
+    box, code = priced.box, priced.box.spec.code_hash
+    for name in ("README.md", "rates.csv~", "rates.csv.bak", "of_another_job.csv"):
+        rates.with_name(name).write_text("2")
+    assert "nothing is stale. Changes to lookups" in priced.run(STALE)
+    rates.write_text("2")
+    assert priced.spans() == [(1, 3, None)] and box.spec.code_hash == code
+    priced.run(STALE)
+    box.commit()
+    assert priced.spans() == [] and box.query("select distinct id from plain") == [{"id": 2}]
+
+
+@pytest.mark.slow
+def test_data_file_of_a_sibling_package(open_shop, common):
+    (common / "fees.py").write_text("FILE = 'fees.json'")
+    shop = open_shop(PLAIN, transform=f"job_{common.name}:transform")
+    (common / "fees.json").write_text("{}")
+    assert shop.spans() == [(1, 3, None)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("stored", "has_sibling"), [("null", False), ("''", False), ("left(imports_hash, 16)", True)])
+def test_upgrade_makes_only_later_edits_stale(open_shop, rates, stored, has_sibling):
+    if has_sibling:
+        rates.parent.with_name(f"beside_{rates.parent.name}.py").touch()
+        rates.with_name("job.py").write_text(f"import beside_{rates.parent.name}{READER}")
+    shop = open_shop(PLAIN, transform=f"{rates.parent.name}.job:transform")
+    shop.box.query(f"update ratchet.transactions set imports_hash = {stored}")  # noqa: S608
+    shop.box.query(f"update ratchet.code_versions set imports_hash = nullif({stored}, '')")  # noqa: S608
+    assert shop.spans() == []
+    migrate(shop.box.url, [shop.box.spec])
+    assert shop.spans() == []
+    rates.write_text("2")
+    migrate(shop.box.url, [shop.box.spec])
+    assert shop.spans() == [(1, 3, None)]
+
+
+@pytest.mark.slow
+def test_data_file_edited_between_slices(priced, rates):
+    box = priced.box
+    priced.edit(slice_records=1)
+    box._append([{"id": 4}] * 2)
+    begun = begin(box.ledger, box.spec, Run("shop", "interrupted"), box._topic, lambda *_: False)
+    work = take_try(box.ledger, box.spec, begun.claim, 0)
+    process_slice(box.ledger, box.spec, work, partial(box._job, work))
+    rates.write_text("2")
+    settle(box.ledger, box.spec, Run("shop", "interrupted"), succeeded=False, reason="a deployment")
+    box.commit()
+    assert priced.spans() == [(1, 4, None)]
+    rates.write_text("1")
+    assert priced.spans() == [(4, 4, None)]

@@ -30,7 +30,7 @@ class Replaced:
     rows: Mapping[str, int]
     codes: Mapping[str, tuple[int, ...]]
     imports_changed: frozenset[int] = frozenset()
-    """The txids whose imported modules were edited since, which the code version does not show."""
+    """The txids whose imported modules or data files were edited since, which the code version does not show."""
 
 
 def replaced(ledger: Ledger, pipeline: str, txids: Collection[int], spec: Pipeline | None = None) -> Replaced:
@@ -68,7 +68,7 @@ def lines_of(result: Replaced, spec: Pipeline, first: int, last: int, *, voided:
         comparison = "the current version" if code == spec.code_hash else f"but the current version is {spec.code_hash}"
         lines.append(f"{spec.name}: {spans(txids)}: processed with code version {code}, {comparison}")
     if result.imports_changed:
-        lines.append(f"{spec.name}: {spans(result.imports_changed)}: imported modules have changed since")
+        lines.append(f"{spec.name}: {spans(result.imports_changed)}: imported modules or data files have changed since")
     options = f"--from {first} --to {last}{' --voided' if voided else ''} --dry-run"
     return [
         *lines,

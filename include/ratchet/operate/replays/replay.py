@@ -29,6 +29,11 @@ from ratchet.values.spans import spans
 STEP = 200
 """The number of transactions to queue per acquisition of the commit lock."""
 
+_NOTHING_STALE = (
+    "nothing is stale. Changes to lookups, installed libraries and files that the code does not name are not "
+    "detected, so replay by date after correcting those"
+)
+
 
 @dataclass(frozen=True)
 class Asked:
@@ -82,7 +87,7 @@ def _lines_of(result: Asked) -> list[str]:
     output = [f"{result.pipeline}: transaction {txid} is skipped: {why}" for txid, why in result.left_out]
     total = len(result.txids) + len(result.before)
     if not total:
-        return [*output, f"{result.pipeline}: {'nothing was queued' if result.problems else 'nothing is stale'}"]
+        return [*output, f"{result.pipeline}: {'nothing was queued' if result.problems else _NOTHING_STALE}"]
     if result.committed is not None:
         outcome = "committed" if result.problems else "committed and delivered"
         return [*output, f"{result.pipeline}: {result.committed:,} of {counted(total, 'replay')} {outcome}"]

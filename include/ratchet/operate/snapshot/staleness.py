@@ -25,7 +25,7 @@ class StaleSpan:
     """Consecutive transactions from one older code version or decoder.
 
     `why_not` is set if they can no longer be replayed, and `pending` if their replay is queued or running.
-    `imports_changed` means that `code` is current, but a module of a sibling package has changed.
+    `imports_changed` means that `code` is current, but a data file or a module of a sibling package has changed.
     """
 
     first: int
@@ -162,7 +162,7 @@ def _union(a: TimeRange, b: TimeRange) -> TimeRange:
 
 def _describe(span: StaleSpan, result: Staleness) -> str:
     if span.imports_changed:
-        origin = "another version of an imported module"
+        origin = "another version of an imported module or data file"
     elif span.code == result.code and not span.missing_sinks:
         origin = "an outdated decoder"
     else:

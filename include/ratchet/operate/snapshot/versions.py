@@ -34,7 +34,7 @@ class Summary:
     """A transaction's visible result. `time_range` is None if it was not recorded.
 
     A result is `stale` if it comes from another code version or an outdated decoder, or if a sink lacks it.
-    It is also stale with `imports_changed`: `code` is current, but a module of a sibling package has changed.
+    It is also stale with `imports_changed`: `code` is current, but a data file or a sibling package has changed.
     """
 
     txid: int

@@ -17,12 +17,13 @@ from pyspark import cloudpickle
 
 from ratchet.spark import archive, credentials
 from ratchet.spec import code, project
+from ratchet.spec.data_files import CREDENTIAL_SUFFIXES
 from ratchet.spec.pipeline import Pipeline
 
 MAX_BYTES = 4_000_000
 """The limit per package, because every task carries the files. Imported modules are always included."""
 MAX_FILES = 5_000
-_NEVER_SENT = (".so", *credentials.SUFFIXES)
+_NEVER_SENT = (".so", *CREDENTIAL_SUFFIXES)
 """Compiled modules, which may be for another platform, and credentials."""
 
 
