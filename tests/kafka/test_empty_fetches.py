@@ -13,26 +13,38 @@ from ratchet.source.wire import Connection
 from tests.source.topics import producer, rows
 
 
-def silence(monkeypatch):
-    """Remove the records from every fetch response, and shorten the wait for them."""
-    fetched = Connection.fetched
+def silence(monkeypatch, since=0):
+    """Remove the records from the responses to fetches from an offset on, and shorten the wait for them."""
+    fetch, fetched, positions = Connection.fetch, Connection.fetched, []
+
+    def noted(connection, wanted, size):
+        positions.append(wanted[0].position)
+        fetch(connection, wanted, size)
 
     def emptied(connection):
         answer = fetched(connection)
-        return replace(answer, partitions=[replace(part, records=b"") for part in answer.partitions])
+        empty = replace(answer, partitions=[replace(part, records=b"") for part in answer.partitions])
+        return empty if positions[-1] >= since else answer
 
+    monkeypatch.setattr(Connection, "fetch", noted)
     monkeypatch.setattr(Connection, "fetched", emptied)
     monkeypatch.setattr("ratchet.source.fetch.reader.EMPTY_SECONDS", 0)
 
 
-def test_silent_broker_fails_the_read(kafka_properties, make_topic, monkeypatch):
+@pytest.mark.parametrize(
+    ("timestamps", "named", "is_old_broker"),
+    [("12345", 4, False), ("54321", 0, False), ("11111", 0, False), ("12345", 0, True)],
+)
+def test_silent_broker_fails_the_read(kafka_properties, make_topic, monkeypatch, timestamps, named, is_old_broker):
+    if is_old_broker:
+        monkeypatch.setattr("ratchet.source.wire._MAX_TIMESTAMP_SINCE", 1000)
     topic, writer = make_topic(1, cleanup_policy="compact"), producer(kafka_properties)
-    for offset in range(5):
-        writer.produce(topic, b"value", key=str(offset), timestamp=1000 + offset)
+    for offset, timestamp in enumerate(timestamps):
+        writer.produce(topic, b"value", key=str(offset), timestamp=int(timestamp))
     assert writer.flush(30) == 0
     silence(monkeypatch)
     reading = ColumnarSource(kafka_properties, {topic: Origin(compacted=True)}).read([OffsetRange(topic, 0, 2, 4)])
-    with pytest.raises(IncompleteRead, match="has a record at offset 4"):
+    with pytest.raises(IncompleteRead, match=f"has a record at offset {named}"):
         rows(reading)
 
 

@@ -187,10 +187,12 @@ class Connection:
         return None if result.error_code else result.offset
 
     def newest_record(self, topic: str, partition: int) -> int | None:
-        """Return the offset of the record with the highest timestamp, or None if the broker names none."""
-        if self._version(ListOffsetsRequest) < _MAX_TIMESTAMP_SINCE:
-            return None
-        result = self._list_offset(topic, partition, _MAX_TIMESTAMP)
+        """Return the offset of the record with the highest timestamp, or None if the broker names none.
+
+        A broker before Kafka 3.0 can only name its first record.
+        """
+        is_supported = self._version(ListOffsetsRequest) >= _MAX_TIMESTAMP_SINCE
+        result = self._list_offset(topic, partition, _MAX_TIMESTAMP if is_supported else 0)
         if result.error_code:
             raise ConnectionLost(f"{self.address} rejected the request: {error_name(result.error_code)}")
         return result.offset if result.timestamp >= 0 else None

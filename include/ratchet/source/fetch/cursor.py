@@ -26,7 +26,7 @@ class EmptyFetches:
     confirmations: int = 0
     """How many of the fetches asked for this partition alone."""
     withheld: int | None = None
-    """The offset of a record that the broker has named, and that the next fetch must therefore find."""
+    """The offset of a record that the broker has named but not delivered. It gets one more attempt."""
 
 
 @dataclass

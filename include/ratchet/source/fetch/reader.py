@@ -400,25 +400,37 @@ class ColumnarReading:
                 self._skip_end(connection, cursor, empty)
 
     def _skip_end(self, connection: Connection, cursor: Cursor, empty: EmptyFetches) -> None:
-        """Skip the offsets that fetches find empty, unless the broker's time index has a record there or later."""
-        if empty.withheld is not None:
-            raise IncompleteRead(
-                f"{cursor.ranges[0]} could only be read up to offset {cursor.position}: the broker has a record at "
-                f"offset {empty.withheld}, but has returned nothing for {EMPTY_SECONDS} s. Check the log of the broker "
-                f"at {connection.address}; the slice can be retried."
-            )
+        """Skip the offsets that fetches find empty, unless the broker withholds a record that its time index names.
+
+        If that record precedes the offsets, it is fetched again, because a silent broker proves nothing about them.
+        """
         try:
             newest = connection.newest_record(*cursor.partition)
+            is_withheld = newest is not None and (
+                newest >= cursor.position or not self._serves(connection, cursor, newest)
+            )
         except ConnectionLost as error:
             connection.close()
             self._stall(cursor, BrokerUnreachable(f"the end of {cursor.ranges[0]} could not be confirmed: {error}"))
             return
-        if newest is not None and newest >= cursor.position:
-            # It may have arrived since the last fetch.
+        if is_withheld and empty.withheld is not None:
+            raise IncompleteRead(
+                f"{cursor.ranges[0]} could only be read up to offset {cursor.position}: the broker has a record at "
+                f"offset {newest}, but has returned nothing for {EMPTY_SECONDS} s. Check the log of the broker "
+                f"at {connection.address}; the slice can be retried."
+            )
+        if is_withheld:
+            # It may have arrived since the last fetch, or the broker may have been throttling.
             empty.withheld = newest
             return
         self.skipped += cursor.skip(empty.last_stable)
         self.reached[cursor.partition] = self.skipped[-1].until_offset
+
+    def _serves(self, connection: Connection, cursor: Cursor, offset: int) -> bool:
+        """Return whether the broker delivers a batch from an offset. No other fetch is in flight."""
+        topic, partition = cursor.partition
+        connection.fetch([FetchTarget(topic, self._topic_ids[topic], partition, offset, 1)], 1)
+        return any(part.records for part in connection.fetched().partitions)
 
     def _move_to_back(self, cursor: Cursor) -> None:
         self._cursors.remove(cursor)
