@@ -11,7 +11,7 @@ import confluent_kafka
 import pytest
 from kafka import TopicPartition
 
-from ratchet import Append, ConsumerGroup, Json, Pipeline, Route, Topic
+from ratchet import Accumulate, Append, ConsumerGroup, First, Json, Pipeline, Route, Topic
 from ratchet.commands.preview import preview
 from ratchet.commands.status import status
 from ratchet.errors import NotGranted, SpecError
@@ -81,6 +81,42 @@ def test_takeover_has_no_gap_or_overlap(driven, make_topic, group, with_routes):
     send(driven.properties, topics[0], 1)
     with member(driven.properties, group.name, topics, 8):
         assert plan(driven, spec) == [(topics[0], 0, 10)]
+
+
+def test_history_after_a_takeover_warns_of_double_counting(driven, make_topic, group):
+    live, history = make_topic(), make_topic()
+    send(driven.properties, live, 3)
+    driven.client.mirror(group.name, {(live, 0): 1})
+
+    def spec(topics, *sinks):
+        return Pipeline(name="p", source=Topic(topics, value=VALUE, begin=group), sinks=sinks)
+
+    def warnings(spec):
+        return [each for each in migrate(driven.ledger.url, [spec]).advice if "crashed" in each]
+
+    sinks = Append("t", columns="a bigint"), Accumulate("n", count="n"), Accumulate("peak", max="a bigint")
+    assert warnings(spec(live, *sinks)) == []
+    plan(driven, spec(live, *sinks))
+    assert warnings(spec(live, *sinks)) == []
+    (warning,) = warnings(spec([live, history], *sinks))
+    assert f"if {history} holds its output, those count twice in 't', 'n'. " in warning
+    assert "count twice" in str(*_begin(driven.properties, driven.ledger, spec([live, history], *sinks)))
+    deduplicated = First("once", key="a bigint"), Accumulate("total", of="once", count="n")
+    assert warnings(spec([live, history], *deduplicated)) == []
+
+
+def test_takeover_of_an_existing_table_warns_until_it_starts(driven, make_topic, group):
+    topic = make_topic()
+    send(driven.properties, topic, 3)
+    driven.client.mirror(group.name, {(topic, 0): 1})
+    with driven.ledger.begin() as conn:
+        conn.exec_driver_sql(
+            "create table old (a bigint, _topic text, _partition int, _offset bigint, _n int, _txid bigint)"
+        )
+    spec = single(topic, group).model_copy(update={"sinks": [Append("old", columns="a bigint", existing=True)]})
+    assert "append to the existing table of 'old' again" in str(migrate(driven.ledger.url, [spec]).advice)
+    plan(driven, spec)
+    assert migrate(driven.ledger.url, [spec]).advice == ()
 
 
 @pytest.mark.all

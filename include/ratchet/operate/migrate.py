@@ -28,7 +28,7 @@ from ratchet.operate.delivery import undelivered_totals
 from ratchet.operate.format1 import ledger as format1_ledger
 from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import retry_on_lock
-from ratchet.operate.migration import direct_schemas, older_event_times, source_scales, table_widths
+from ratchet.operate.migration import direct_schemas, older_event_times, source_scales, table_widths, takeover_overlap
 from ratchet.operate.migration.new_tables import inheriting_privileges
 from ratchet.operate.migration.remembered_roles import RememberedRoles
 from ratchet.operate.migration.totals import migrate_totals
@@ -223,6 +223,7 @@ def _migrate(
                     code_versions.record_migration(conn, spec)
                     older_event_times.adopt(conn, spec)
                 advice += [*starts, *replay_advice.after_additions(conn, spec, sinks)]
+                advice += [f"{spec.name}: WARNING: {each}" for each in takeover_overlap.overlaps(conn, spec)]
                 if any(each.widened for each in changes):
                     advice += replay_advice.after_widening(conn, spec)
             made += changes

@@ -99,6 +99,11 @@ class Accumulate(Keyed, frozen=True):
     def derived_from(self) -> str | None:
         return self.of
 
+    @property
+    def adds_up_records(self) -> bool:
+        """Whether a repeated record changes its sums or count."""
+        return bool(self.sum or self.count) and not self.of
+
     def parent_problems(self, sinks: Sequence[DeclaredSink]) -> Iterator[str]:
         if self.of is None:
             return

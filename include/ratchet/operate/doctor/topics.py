@@ -15,6 +15,7 @@ from ratchet.ledger.work import counted
 from ratchet.operate import start_check
 from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, warning
 from ratchet.operate.doctor.takeover import moved_groups
+from ratchet.operate.migration.takeover_overlap import overlaps
 from ratchet.operate.snapshot.lag import lags, topics_to_query
 from ratchet.protocol import tombstones
 from ratchet.protocol.offsets import route_rules, saved_starts, topics
@@ -115,8 +116,10 @@ def _begin(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator
         line = read_line(conn, spec.name)
         rule = read_start(conn, line).rule if line and not spec.routes else spec.source.rule
         ignored = route_rules.describe_ignored(conn, spec, line) if line else None
+        overlapping = [warning("begin", *each) for each in overlaps(conn, spec)]
     findings = [*_skipped_after_restore(kafka, ledger, spec, line), *_unusable_start(kafka, ledger, spec, line)]
     findings += moved_groups(kafka, ledger, spec, line) if line else ()
+    findings += overlapping
     if ignored:
         findings.append(warning("begin", ignored, f"Restore the earlier value. {route_rules.RELOAD}."))
     if rule != spec.source.rule:

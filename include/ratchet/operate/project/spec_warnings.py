@@ -46,7 +46,7 @@ def changelog_warnings(spec: Pipeline, project: Iterable[Pipeline]) -> Iterator[
 
 
 def _record_totals(spec: Pipeline) -> list[Accumulate]:
-    return [sink for sink in spec.sinks if isinstance(sink, Accumulate) and (sink.sum or sink.count) and not sink.of]
+    return [sink for sink in spec.sinks if isinstance(sink, Accumulate) and sink.adds_up_records]
 
 
 def _duplicate_warnings(spec: Pipeline) -> Iterator[str]:
