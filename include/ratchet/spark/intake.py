@@ -32,6 +32,7 @@ from ratchet.spark.losses.stored import DeadLetters
 from ratchet.spark.routing import reject_unrouted, split_by_topic
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
+from ratchet.spark.truncated_keys import TruncatedKeys
 from ratchet.spec.event_time import EventColumn
 from ratchet.spec.key_rule import may_merge_times
 from ratchet.spec.periods import Periods
@@ -177,7 +178,11 @@ class Intake:
                 yield batch
         finally:
             reader.close()
-        tally.skipped += map(str, reader.skipped)
+        tally.warn(
+            f"Skipped {each}, for which Kafka returned no records, as if compaction had removed the end of the log. If "
+            "a consumer finds records there, publish their keys again."
+            for each in reader.skipped
+        )
         for r in ranges:
             position = reader.reached.get(r.place, r.from_offset)
             if position < r.until_offset:
@@ -209,16 +214,19 @@ class Intake:
         return tally
 
     def decode(self, batches: Iterator[pa.RecordBatch], tally: Tally | None = None) -> Iterator[Opened]:
-        """Decode batches, and add a replay's losses to `tally`. With routes, each result has only one topic."""
+        """Decode batches, and add losses and warnings to `tally`. With routes, each result has only one topic."""
         routes, tally = self.routes, tally or Tally()
         dead_letters = self.replay and DeadLetters(self.replay)
         endpoints, find_schemas = with_kept_schemas(self.with_schemas, self.servers.endpoints, tally)
 
         @cache
-        def decoders(topic: str) -> tuple[Envelope, Comparison | None]:
+        def decoders(topic: str) -> tuple[Envelope, Comparison | None, TruncatedKeys]:
             intake = replace(routes[topic], was_committed=self.was_committed) if routes else self
             intake = replace(intake, servers=replace(self.servers, endpoints=endpoints))
-            return intake._envelope(), intake._comparison(dead_letters) if dead_letters else None
+            keys = TruncatedKeys(
+                intake.topic, intake.sinks, intake._lenient_envelope, has_transform=intake.has_transform
+            )
+            return intake._envelope(), intake._comparison(dead_letters) if dead_letters else None, keys
 
         first_offsets = self._first_offsets()
         for batch in batches:
@@ -228,10 +236,13 @@ class Intake:
                 if routes and topic not in routes:
                     yield reject_unrouted(topic, records)
                     continue
-                envelope, comparison = decoders(topic)
+                envelope, comparison, keys = decoders(topic)
                 for piece in envelope.open_in_pieces(records):
                     if comparison:
                         tally.lost(comparison.losses(records, piece))
+                        tally.warn(comparison.warnings)
+                    if piece.cut:
+                        tally.warn(keys.warnings(records))
                     yield piece
             find_schemas(batch)
 
@@ -247,15 +258,6 @@ class Intake:
         def envelope(topic: Topic) -> Envelope:
             return replace(self, topic=topic, private=False, repeat_value=False, sinks=())._envelope()
 
-        def lenient_envelope(topic: Topic) -> Envelope:
-            return Envelope(
-                topic,
-                endpoints=self.servers.endpoints,
-                topics_of=self._topic_names,
-                was_committed=True,
-                repeat_value=False,
-            )
-
         assert self.replay is not None, "only a revision is compared"
         unused = self.deletions.unused if self.deletions else ()
         return Comparison(
@@ -265,9 +267,14 @@ class Intake:
             self.servers.endpoints,
             unused,
             envelope,
-            lenient_envelope,
+            self._lenient_envelope,
             dead_letters,
             has_transform=self.has_transform,
+        )
+
+    def _lenient_envelope(self, topic: Topic) -> Envelope:
+        return Envelope(
+            topic, endpoints=self.servers.endpoints, topics_of=self._topic_names, was_committed=True, repeat_value=False
         )
 
     def _envelope(self) -> Envelope:

@@ -237,6 +237,8 @@ def _check_losses(spark: SparkSession, spec: Pipeline, work: SliceWork, servers:
         renewed = replace(work, ledger_url=iam.renewed(work.ledger_url))
         tally = tally_of(spec, *_intake(spark, spec, renewed, servers, iam.renewed(ledger_url)))
         report.check(work, tally.losses, tally.drift)
+        for message in tally.warnings:
+            get_logger().warning(f"{_where(spec, work)}: {message}")
 
 
 def _kafka(

@@ -37,8 +37,8 @@ class Tally:
     """The numbers of the parts that were read to their ends."""
     passed: dict[int, int] = field(default_factory=dict[int, int])
     """The offset after each partition's last record. Spark's Kafka source reports no position of its own."""
-    skipped: list[str] = field(default_factory=list[str])
-    """The ranges that count as removed by compaction without proof."""
+    warnings: tuple[str, ...] = ()
+    """Distinct messages for the vote, in alphabetical order."""
     found: set[str] = field(default_factory=set[str])
     beside: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
     cut: int = 0
@@ -53,14 +53,6 @@ class Tally:
     kept: Contents = field(default_factory=Contents)
     schemas: dict[str, str] = field(default_factory=dict[str, str])
     signs: sightings.Sightings = field(default_factory=sightings.Sightings)
-
-    @property
-    def warnings(self) -> tuple[str, ...]:
-        return tuple(
-            f"Skipped {each}, for which Kafka returned no records, as if compaction had removed the end of the log. If "
-            "a consumer finds records there, publish their keys again."
-            for each in sorted(self.skipped)
-        )
 
     @property
     def stored_sightings(self) -> list[Any]:
@@ -122,6 +114,9 @@ class Tally:
         if close:
             self.period_spans = merged([*self.period_spans, *period_spans(batch, close)])
 
+    def warn(self, messages: Iterable[str]) -> None:
+        self.warnings = tuple(sorted({*self.warnings, *messages}))
+
     def lost(self, losses: Iterable[Loss]) -> None:
         self.losses = combine_losses([*self.losses, *losses])
 
@@ -148,7 +143,7 @@ class Tally:
             for partition, position in report["passed"].items():
                 total.passed[int(partition)] = max(total.passed.get(int(partition), 0), position)
             total.parts |= set(report["parts"])
-            total.skipped += report["skipped"]
+            total.warn(report["warnings"])
             total.kept += Contents.from_json(report["kept"])
             total.schemas |= additions(total.schemas, report["schemas"])
             total._include(report["micros"])

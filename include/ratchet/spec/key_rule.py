@@ -25,11 +25,11 @@ def checked_sources(spec: Pipeline) -> list[Topic]:
 
 def truncating_columns(source: Topic) -> list[Column]:
     """Return the key columns that drop digits beyond microseconds."""
-    return [
-        column
-        for column in source.key_columns
-        if isinstance(column.type, Time) or (isinstance(column.type, Timestamp) and not column.type.strict)
-    ]
+    return list(filter(drops_nanoseconds, source.key_columns))
+
+
+def drops_nanoseconds(column: Column) -> bool:
+    return isinstance(column.type, Time) or (isinstance(column.type, Timestamp) and not column.type.strict)
 
 
 def may_merge_times(source: Topic, sinks: Sequence[DeclaredSink], *, has_transform: bool) -> bool:

@@ -24,11 +24,14 @@ def check_losses(
 ) -> None:
     """Raise ReplayLoss if a Spark job would. The records must have their real partitions and offsets.
 
-    If the change is probably intended, `warn` is called instead.
+    If the change is probably intended, `warn` is called instead. It also receives the job's warnings.
     """
     if work.baseline is None:
         return
     tally = Intake.of(spec, work.topics, Servers({}, endpoints), None).for_work(work).tally(iter([records]))
+    if warn:
+        for message in tally.warnings:
+            warn(message)
     if losses := report.confirmed(work, tally.losses, tally.drift):
         message = report.describe(work, losses)
         if not (warn and all(each.has_both_fields for each in losses)):

@@ -9,9 +9,27 @@ from fastavro import schemaless_writer
 from google.protobuf.timestamp_pb2 import Timestamp
 from msgspec import msgpack
 
-from ratchet import Avro, Debezium, Json, KafkaConnect, MessagePack, Pipeline, Protobuf, Route, Topic, Upsert
+from ratchet import (
+    Accumulate,
+    Avro,
+    Debezium,
+    First,
+    Json,
+    KafkaConnect,
+    MessagePack,
+    Pipeline,
+    Protobuf,
+    Route,
+    Sql,
+    Topic,
+    Upsert,
+)
 from ratchet.errors import Refused
 from ratchet.formats.envelope import Envelope
+from ratchet.ledger.topics import Topics
+from ratchet.spark.intake import Intake
+from ratchet.spark.servers import Servers
+from ratchet.spark.tally import Tally
 from ratchet.testing import Record, Sandbox
 from ratchet.testing.records import batch_of
 from ratchet.values.sightings import Kind
@@ -146,3 +164,55 @@ def test_release_across_a_deletion_recommends_a_replay(sandbox):
             revise(1)
     box.commit()
     assert values(box) == [2**41] and box.verify() == []
+
+
+def job_warnings(spec, records):
+    tally = Intake.of(spec, Topics.one("t"), Servers({}, {}), None).tally(
+        iter([batch_of(records, range(len(records)))])
+    )
+    assert tally.cut or not tally.warnings
+    return Tally.sum([tally.to_json()] * 2).warnings
+
+
+@pytest.mark.parametrize("name", KEYS)
+def test_first_warns_of_a_truncated_kafka_key(name):
+    key, encode = KEYS[name]
+    source = Topic("t", key=key, value=Json("v int"))
+    sink = First("ticks", key=f"at {'time' if name == 'time' else 'timestamp'}", columns="v int")
+    spec = Pipeline(name="t", source=source, sinks=[sink])
+    assert len(job_warnings(spec, [Record({"v": 1}, encode(100))])) == 1
+    assert job_warnings(spec, [Record({"v": 1}, encode(1000))]) == ()
+
+
+@pytest.mark.parametrize(
+    ("sink", "select", "column"),
+    [
+        (Upsert("s", key="at timestamp", columns="v int"), None, None),
+        (Upsert("s", key="at timestamp", columns="v int"), "at, v", "at"),
+        (Upsert("s", key="renamed timestamp", columns="v int", order="v"), "at as renamed, v", "at"),
+        (Upsert("s", key="sent timestamp", columns="v int", order="v"), None, "sent"),
+        (First("s", key="exact timestamp", columns="sent timestamp"), None, None),
+        (Accumulate("s", key="hour timestamp", count="n"), "date_trunc('hour', at) as hour", None),
+    ],
+)
+def test_warning_names_only_unprotected_keys(sink, select, column):
+    source = Topic("t", key="at timestamp", value=Json("v int, sent timestamp, exact timestamp"))
+    transform = select and Sql(s=f"select {select} from records")  # noqa: S608
+    spec = Pipeline(name="t", source=source, transform=transform, sinks=[sink])
+    warnings = job_warnings(spec, [Record({"v": 1, "sent": text(100), "exact": text(1000)}, text(100))])
+    assert [each.split()[1] for each in warnings] == [column] * bool(column)
+
+
+@pytest.mark.slow
+def test_remedy_for_a_key_from_the_value(sandbox):
+    def spec(kind, sink):
+        source = Topic("t", value=Json(f"at {kind}, v int"))
+        return Pipeline(name="t", source=source, sinks=[First(sink, key=f"at {kind}", columns="v int")])
+
+    records = [{"at": text(n), "v": n} for n in (100, 200)]
+    box = sandbox(spec("timestamp", "ticks"))
+    box.commit(records)
+    assert values(box) == [100] and "merge in 'ticks'" in job_warnings(box.spec, records)[0]
+    box.deploy(spec("string", "ticks_2"))
+    box.replay(1)
+    assert values(box) == [100, 200] and job_warnings(box.spec, records) == ()

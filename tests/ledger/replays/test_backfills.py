@@ -1,6 +1,8 @@
 """A run with a request succeeds only when its period has the current code's data."""
 
+import re
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
@@ -232,3 +234,12 @@ def test_append_replays_commit_concurrently(loaded, tmp_path, holder):
         with suppress(Locked):
             commit(impatient, box.spec, begun.claim, box._open)
     assert box.values() == [1 if holder == "another replay" else -1, -2]
+
+
+@pytest.mark.slow
+def test_note_has_the_warnings_of_earlier_commits(loaded, monkeypatch):
+    box = loaded([1], [1], [1])
+    job, warnings = box._job, {1: ("first", "all"), 2: ("first", "second", "all"), 3: ("all",)}
+    monkeypatch.setattr(box, "_job", lambda work: replace(job(work), warnings=warnings[work.token.txid]))
+    succeeded, note = box.complete(box.backfill(1))
+    assert succeeded and re.findall(r"WARNING: (\w+)", note) == ["first", "second"]

@@ -5,6 +5,7 @@ import json
 import re
 from contextlib import ExitStack
 from decimal import Decimal
+from functools import partial
 
 import msgspec
 import pyarrow as pa
@@ -142,6 +143,47 @@ def test_a_transform_does_not_hide_a_rename(loaded, recorded):
     box = loaded(spec("price"), [{"id": 1, "price": 10}], recorded)
     box.deploy(spec("cost"))
     refusal(box, "column cost .*price")
+
+
+def doubled(rows: pa.Table):
+    return {"t": rows.append_column("amount", pc.multiply(rows.column(1), pa.scalar(2, pa.int32())))}
+
+
+def doubling(private, fields):
+    return shop(Json(f"id int, {fields}"), "id int, amount int", transform=f"{__name__}:doubled", private=private)
+
+
+@slow
+def test_a_private_load_without_drift_proves_a_rename(loaded):
+    box = loaded(doubling(True, "price int"), [{"id": 1, "price": 7}], recorded=False)
+    box.deploy(doubling(True, "cost int"))
+    refusal(box, "from cost or price")
+
+
+@slow
+@pytest.mark.parametrize("private", [True, False])
+def test_a_rename_that_cannot_be_proven_is_a_warning(loaded, private):
+    spec = partial(doubling, private)
+    box = loaded(spec("price int"), [{"id": 1, "price": 7, "unread": "x"}], recorded=False)
+    if not private:
+        box.query("update ratchet.slices set drift = null")  # As before drift was recorded.
+    box.deploy(spec("cost int"))
+    with pytest.warns(UserWarning, match="Column cost .* `from OTHER_NAME or cost`") as warnings:
+        box.replay(1)
+    assert "price" not in str(warnings[0].message)
+    box.deploy(spec("cost int from price or cost"))
+    box.replay(1)
+    assert column(box, "amount") == [14]
+
+
+@slow
+@pytest.mark.filterwarnings("error::UserWarning")
+@pytest.mark.parametrize(("private", "other"), [(False, 3), (True, "text")])
+def test_no_warning_for_a_field_that_cannot_be_the_earlier_one(loaded, private, other):
+    box = loaded(doubling(private, "price int"), [{"id": 1, "price": 7}, {"id": 2, "other": other}], recorded=False)
+    box.deploy(doubling(private, "price int, flag boolean"))
+    box.replay(1)
+    assert column(box, "amount") == [14, None]
 
 
 @pytest.mark.slow(except_first=True)

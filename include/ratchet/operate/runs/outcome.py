@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import chain
 
 from sqlalchemy import Connection, func, or_, select
 
@@ -96,6 +97,7 @@ def finish(
         title = f"{_title(spec, request)}: {'failed' if reasons else success}."
         wrong = (f"WARNING: {each.describe()}." for each in gaps.of_spec(conn, spec) if each.wrong)
         lines = (title, *reasons, *wrong, *request.notes, *replayed, *_loads(conn, spec, request))
+        lines += tuple(_earlier_warnings(conn, request))
         lines += () if spec.event_time else tuple(_clock(spec, request))
     claims.settle(ledger, spec, run, succeeded=not reasons, reason=reasons[0] if reasons else None)
     return Outcome(not reasons, lines, changes)
@@ -165,6 +167,14 @@ def own_commits(conn: Connection, request: Request) -> list[tuple[int, int]]:
         c.state == State.COMMITTED,
     )
     return [(txid, revision) for txid, revision in conn.execute(query)]
+
+
+def _earlier_warnings(conn: Connection, request: Request) -> list[str]:
+    """Return the warnings of the run's votes, except those of its last commit, which its summary has anyway."""
+    if len(commits := sorted(own_commits(conn, request))) < 2:
+        return []
+    *earlier, last = (transform_warnings(conn, request.pipeline, *commit) for commit in commits)
+    return [f"WARNING: {each}" for each in dict.fromkeys(chain.from_iterable(earlier)) if each not in last]
 
 
 def _title(spec: Pipeline, request: Request) -> str:

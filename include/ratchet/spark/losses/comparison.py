@@ -96,6 +96,11 @@ class Comparison:
                 is_corrected=self._is_corrected,
             )
 
+    @property
+    def warnings(self) -> Collection[str]:
+        """The possible losses in the batches so far, which nothing in the ledger confirms or refutes."""
+        return self._stored.warnings if self._stored else ()
+
     def losses(self, records: pa.RecordBatch, opened: Opened) -> list[Loss]:
         """Compare `opened`, the result of some or all of the records."""
         losses: list[Loss] = []

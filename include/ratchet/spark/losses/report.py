@@ -14,7 +14,7 @@ from ratchet.ledger.cutoff import LATE
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.spec.quoting import python_fragment, shell_word
 from ratchet.spec.source import DeclaredFormat
-from ratchet.values.drift import Drift
+from ratchet.values.drift import Drift, rename_advice
 
 Cause = tuple[str, str]
 """A problem and its remedy."""
@@ -68,6 +68,15 @@ def absent(old: Field, new: Field, *, is_rejected: bool = False) -> Cause:
     if old.members != new.members or len(names) == 1 or not _is_valid(new, declaration):
         return problem, REJECTED[1]
     return problem, f"If the field was renamed, declare the column as `{python_fragment(declaration)}`"
+
+
+def possible_rename(topic: str, field: Field) -> str:
+    """Describe a suspicion without the undeclared field's name, which can be private."""
+    return (
+        f"Column {field.name} of topic {topic} is null in replayed records that have an undeclared field of a similar "
+        "type, and the ledger does not show whether the earlier code read that field. "
+        f"{rename_advice(str(field.column.source))}. Then repeat the replay."
+    )
 
 
 def _is_valid(field: Field, declaration: str) -> bool:

@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from ratchet.formats.drift import ignored_by
 from ratchet.formats.envelope import Envelope, Opened
 from ratchet.formats.fields import Field, fields_of
 from ratchet.ledger.baseline import Baseline
@@ -63,6 +64,7 @@ class StoredComparison:
         ]
         self._batch_drift: Drift | None = None
         self._predecessors: dict[str, Field | None] = {}
+        self.warnings: set[str] = set()
 
     def losses(self, records: pa.RecordBatch, opened: Opened) -> Iterator[Loss]:
         if self._unconfirmed:
@@ -150,22 +152,34 @@ class StoredComparison:
             # The earlier sample can have missed a rare field.
             was_declared = 2 * each.rows >= opened.drift.sampled and self._is_new_drift(field, each.field)
             was_declared |= each.field in self._usage.stored and field in self._added
-            if was_declared or unexplained:
+            is_unknown = not self._has_all_names and field in self._fields
+            if was_declared or unexplained or is_unknown:
                 rows = self._decode(sample, [each.column]).rows
                 fields = fields_of(declarations.extended(self._topic, [each.column]))
                 for old in (fields[name] for name in fields if name not in self._declared):
+                    if not self._usage.may_replace(old, field):
+                        continue
                     is_stored = any(_is_copy(cells, self._cells(old, rows)) for cells in unexplained)
-                    if self._usage.may_replace(old, field) and (was_declared or (is_stored and old.resembles(field))):
+                    if was_declared or (is_stored and old.resembles(field)):
                         yield old
+                    elif is_unknown and old.resembles(field):
+                        self.warnings.add(report.possible_rename(self._topic.title, field))
+
+    @property
+    def _has_all_names(self) -> bool:
+        """Whether the load named every field that it did not read."""
+        return self._drift is not None and self._drift.undeclared_count <= len(self._drift.undeclared)
 
     def _is_new_drift(self, field: Field, undeclared: str) -> bool:
         """Whether the load reported neither the undeclared field nor the absence of `field`, although it would have."""
         before, now, source = self._drift, self._batch_drift, str(field.column.source)
-        if not (before and now) or before.undeclared_count > len(before.undeclared):
+        if not (before and now and self._has_all_names):
             return False
         was_absent, is_absent = (any(each.field == source for each in drift.vanished) for drift in (before, now))
         is_added = source in self._unread or (is_absent and not was_absent)
-        return is_added and any(each.field == undeclared for each in now.undeclared)
+        # The drift of a private pipeline has only a count.
+        is_counted = now.undeclared_count > 0 and not now.undeclared and not ignored_by(self._topic)(undeclared)
+        return is_added and (is_counted or any(each.field == undeclared for each in now.undeclared))
 
     def _subtotal(self, cause: report.Cause, field: Field, rows: pa.RecordBatch) -> Iterator[Loss]:
         """Contribute to the comparison of the field's total with the sums that were committed for the whole slice."""
