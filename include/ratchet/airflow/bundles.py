@@ -45,7 +45,7 @@ def check_bundle(context: Any, ledger: Ledger, spec: Pipeline) -> None:
     # An unrelated push can overtake a Backfill before its new code has committed anything.
     if newest is None or newest.is_current or (is_backfill and not has_committed):
         return
-    other = "one with other imported modules" if newest.code_hash == spec.code_hash else newest.code_hash
+    other = "one with other modules or data files" if newest.code_hash == spec.code_hash else newest.code_hash
     raise SettingsError(
         f"{spec.name}: code version {spec.code_hash} was replaced by {other}, so nothing was replayed. {warning} "
         f"{'Create a new Backfill' if is_backfill else 'Clear the run again'} with the latest bundle version, or "
