@@ -236,10 +236,30 @@ def test_warning_ends_when_the_zone_is_declared(name):
     value, encode = text_formats("timestamp")[name]
     records = [encode("2026-03-02 01:30:00")]
     (warning,) = warnings(pipeline(value), records)
-    assert f'set timezone="{ZONE}" in the format' in warning and 'timezone="UTC"' in warning
+    setting = f"data={type(value.data).__name__}" if isinstance(value, CloudEvents) else f"value={type(value).__name__}"
+    assert f'set {setting}(…, timezone="{ZONE}")' in warning and 'timezone="UTC"' in warning
     for zone in (ZONE, "UTC"):
         assert warnings(pipeline(text_formats("timestamp", timezone=zone)[name][0]), records) == []
     assert warnings(pipeline(value), [encode("2026-03-02 01:30:00Z")]) == []
+
+
+@pytest.mark.parametrize(
+    ("key", "sent", "setting"),
+    [
+        ("v timestamp", "2026-03-02 01:30", 'Text("v timestamp"'),
+        (Json("v timestamp"), {"v": "2026-03-02 01:30"}, "Json(…"),
+    ],
+)
+def test_warning_about_a_key(key, sent, setting):
+    def declare(key):
+        source, sinks = Topic("t", key=key, value=Json("x int")), [Append("t", columns="v timestamp")]
+        return Pipeline(name="p", source=source, sinks=sinks, timezone=ZONE, event_time="v")
+
+    (warning,) = warnings(declare(key), [Record({"x": 1}, sent)])
+    assert f'set key={setting}, timezone="{ZONE}") and' in warning
+    result = run(declare((Text if isinstance(key, str) else Json)("v timestamp", **LOCAL)), [Record({"x": 1}, sent)])
+    assert ([row["v"] for row in result["t"]], result.drift) == ([INSTANT], ())
+    assert warnings(declare("v timestamp"), [Record({"x": 1}, "2026-03-02 01:30Z")]) == []
 
 
 def test_warning_needs_dates_in_another_zone():

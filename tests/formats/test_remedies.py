@@ -7,12 +7,13 @@ from itertools import permutations
 
 import pytest
 
-from ratchet import Csv, Debezium, Json, KafkaConnect, Topic
+from ratchet import Append, Csv, Debezium, Json, KafkaConnect, Pipeline, Topic
 from ratchet.formats.envelope import Envelope
 from ratchet.testing import Record
 from ratchet.testing.records import batch_of
 from ratchet.values.drift import Drift, combine
 from ratchet.values.remedies import remedy_for
+from ratchet.values.time_advice import with_time_advice
 
 from .connect_records import change, struct, temporal
 from .test_connect_types import read
@@ -46,6 +47,10 @@ def test_wrong_unit_in_nested_and_local_values():
     drift = opened(Json("v array<struct<at: timestamp(millis)>>"), {"v": [{"at": None}, {"at": SECONDS}]}).drift
     assert [(each.column, each.unit) for each in drift.suspect_times] == [("v.at", "seconds")]
     assert combine([drift, Drift.from_json(drift.to_json())])[0].suspect_times == drift.suspect_times
+    for unit in ("millis", "seconds"):
+        topic = Topic("t", value=Json(f"id int, v array<struct<at: timestamp({unit})>>"))
+        (advised,) = with_time_advice(Pipeline(name="p", source=topic, sinks=[Append("t", columns="id int")]), [drift])
+        assert advised.suspect_times[0].is_corrected == (unit == "seconds") and advised.to_json() == drift.to_json()
     local = Debezium("v timestamp(micros)", timezone="Asia/Tokyo")
     assert "timestamp(seconds)" in advice(opened(local, change({"v": SECONDS})))[0]
 
@@ -73,7 +78,7 @@ def test_init_notes_base64_decimals_and_local_times(init):
     output = " ".join(init(rows).output.split())
     assert "base64 decimals: price. " in output and "timestamps without a zone: at. " in output
     output = " ".join(init(rows, "--columns", "at timestamp, utc timestamp").output.split())
-    assert "read as UTC: at. " in output
+    assert 'read as UTC: at. If they are local times, set value=Json(…, timezone="…").' in output
     schema = struct(at=temporal("Timestamp"), utc=temporal("ZonedTimestamp", "string"))
     output = init([{"schema": schema, "payload": {"at": SECONDS * 1000, "utc": "2026-03-02T01:30Z"}}]).output
     assert "read as UTC: at. " in " ".join(output.split())

@@ -19,12 +19,12 @@ from ratchet.formats.connect.columns import Record
 from ratchet.formats.connect.inference import column_type
 from ratchet.formats.connect.schema import UNKNOWN, Schema
 from ratchet.formats.coverage import Coverage, format_path
-from ratchet.formats.owners import owner_of
 from ratchet.formats.port import Decoded, Decoder
 from ratchet.formats.registry.inference import ELEMENT, Path, column_names
 from ratchet.formats.value_types import UNREADABLE, value_type
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.format_options import FormatOptions
+from ratchet.spec.owners import owner_of
 from ratchet.spec.source import DeclaredFormat, Topic
 from ratchet.values.drift import MAX_FIELDS, Drift, UndeclaredField, VanishedField
 

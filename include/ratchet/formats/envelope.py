@@ -29,7 +29,6 @@ from ratchet.formats.key_digits import KeyDigits, KeyReader
 from ratchet.formats.key_fields import UNDECLARED
 from ratchet.formats.limit_checks import LimitChecks
 from ratchet.formats.measures import Counts, key_and_header_bytes, lengths
-from ratchet.formats.owners import owner_of
 from ratchet.formats.port import Decoded, TooManyRows, Use
 from ratchet.formats.suspect_times import TimeChecks
 from ratchet.formats.topic_decoder import TopicDecoder
@@ -38,6 +37,7 @@ from ratchet.spec import code
 from ratchet.spec.columns import Column, RecordPart
 from ratchet.spec.format_options import with_options
 from ratchet.spec.key_rule import checked_sources, exempt_in
+from ratchet.spec.owners import owner_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
 from ratchet.spec.sql import Sql

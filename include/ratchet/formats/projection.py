@@ -7,10 +7,10 @@ from dataclasses import replace
 
 from ratchet.formats.cloudevents import CloudEvents
 from ratchet.formats.debezium import Debezium
-from ratchet.formats.owners import owner_of
 from ratchet.formats.raw import Bytes
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.format_options import DEFAULTS, FormatOptions
+from ratchet.spec.owners import owner_of
 from ratchet.spec.source import DeclaredFormat, Topic
 from ratchet.spec.types import STRING
 

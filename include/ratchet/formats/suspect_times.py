@@ -13,10 +13,11 @@ from ratchet.formats.cloudevents import CloudEvents
 from ratchet.formats.columnar.arrays import Rows
 from ratchet.formats.drift import ignored_by
 from ratchet.formats.fields import Field, fields_of
-from ratchet.formats.owners import owner_of
 from ratchet.formats.projection import project
+from ratchet.formats.raw import Text
 from ratchet.spec.columns import Column
 from ratchet.spec.format_options import FormatOptions
+from ratchet.spec.owners import owner_of
 from ratchet.spec.source import Topic
 from ratchet.spec.stored_formats import Declared
 from ratchet.spec.types import LocalZone, Timestamp, Unit
@@ -64,9 +65,10 @@ class TimeChecks:
 
 
 def may_be_local(topic: Topic, column: Column) -> bool:
-    """Return whether a column has timestamps, and its format leaves `timezone` unset."""
+    """Return whether a column has timestamps, and is a plain key or in a format that leaves `timezone` unset."""
     owner = owner_of(topic, column)
-    return isinstance(owner, FormatOptions) and not owner.names_timezone and "timestamp" in str(column.type)
+    is_unset = isinstance(owner, str) or (isinstance(owner, FormatOptions) and not owner.names_timezone)
+    return is_unset and "timestamp" in str(column.type)
 
 
 def local_columns(
@@ -89,6 +91,8 @@ def local_columns(
 
 
 def _in_zone(declared: Declared, zone: str) -> Declared:
+    if isinstance(declared, str):
+        return Text(declared, timezone=zone)
     if isinstance(declared, CloudEvents):
         return declared.model_copy(update={"data": _in_zone(declared.data, zone)})
     return declared.model_copy(update={"timezone": zone}) if isinstance(declared, FormatOptions) else declared

@@ -26,7 +26,7 @@ from ratchet.ledger import kept
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import LineTopic, Topics, of_line
 from ratchet.ledger.urls import parse_url
-from ratchet.ledger.work import Run, SliceWork, Tag, Vote
+from ratchet.ledger.work import Run, SliceWork, Tag, Vote, counted
 from ratchet.operate.delivery.optimize import optimize
 from ratchet.operate.migrate import migrate
 from ratchet.operate.periods import announcements, closing
@@ -56,6 +56,7 @@ from ratchet.testing.records import Record, batch_of, topic_of
 from ratchet.testing.run import outputs_of
 from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
+from ratchet.values.time_advice import with_time_advice
 
 _WHO = "ratchet.testing"
 _NO_LIMIT = 10**9
@@ -145,7 +146,7 @@ class Sandbox:
         """
         offsets, records = self._offsets.get(txid, []), None if records is None else _listed(records)
         if records is not None and offsets and len(records) != len(offsets):
-            raise ValueError(f"Transaction {txid} has {len(offsets)} records, so its replay needs as many.")
+            raise ValueError(f"Transaction {txid} has {counted(len(offsets), 'record')}, so its replay needs as many.")
         if any(
             self._partition_of(new) != self._partitions[at] for at, new in zip(offsets, records or (), strict=False)
         ):
@@ -187,7 +188,7 @@ class Sandbox:
 
     def drift(self) -> tuple[Drift, ...]:
         """Return the schema drift that `ratchet status` would report."""
-        return status(self._ledger, self.spec.name).drift
+        return with_time_advice(self.spec, status(self._ledger, self.spec.name).drift)
 
     def query(self, statement: str, parameters: Sequence[object] | None = None) -> list[dict[str, Any]]:
         """Run SQL in the temporary database, and return its rows, if any."""

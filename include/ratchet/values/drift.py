@@ -38,11 +38,35 @@ class SuspectTime:
     """A column whose timestamps are probably misread.
 
     Either its numbers seem to be in `unit`, or its values have no zone and decide dates in `timezone`.
+    `setting` declares that zone in the current spec, and `is_corrected` means that only a replay remains.
     """
 
     column: str
     unit: str | None = None
     timezone: str | None = None
+    setting: str | None = None
+    is_corrected: bool = False
+
+    def describe(self, topic: str) -> str:
+        subject = f"column {self.column} of topic {topic}"
+        if self.is_corrected:
+            cause = "in the wrong unit" if self.unit else "as UTC"
+            return (
+                f"{subject} has timestamps that were loaded {cause}. The spec is now corrected, so only the replay "
+                "of the stale transactions remains"
+            )
+        if self.unit:
+            return (
+                f"{subject} has times in 1970, which would be near their Kafka timestamps as {self.unit}. Declare "
+                f"timestamp({self.unit}) and replay the loaded transactions, or set Topic(ignored_fields=…) if the "
+                "times are right"
+            )
+        setting = self.setting or f'timezone="{self.timezone}" in the format'
+        return (
+            f"{subject} has timestamps without a zone, which are read as UTC but decide dates in {self.timezone}. If "
+            f'they are local times, set {setting} and replay the loaded transactions. Otherwise set timezone="UTC" '
+            "in the same way"
+        )
 
 
 @dataclass(frozen=True)
@@ -69,8 +93,10 @@ class Drift:
         return replace(cls(**stored), undeclared=undeclared, vanished=vanished, suspect_times=suspects)
 
     def to_json(self) -> dict[str, Any]:
-        """Omit an empty `suspect_times`, which the processes of earlier releases could not read."""
-        return {name: value for name, value in asdict(self).items() if value or name != "suspect_times"}
+        """Omit the advice and an empty `suspect_times`, which the processes of earlier releases could not read."""
+        stored = {name: value for name, value in asdict(self).items() if name != "suspect_times"}
+        suspects = [{"column": s.column, "unit": s.unit, "timezone": s.timezone} for s in self.suspect_times]
+        return {**stored, "suspect_times": suspects} if suspects else stored
 
     @property
     def has_findings(self) -> bool:
@@ -113,19 +139,7 @@ class Drift:
             )
 
     def describe_suspect_times(self) -> Iterator[str]:
-        for each in self.suspect_times:
-            if each.unit:
-                yield (
-                    f"column {each.column} of topic {self.topic} has times in 1970, which would be near their Kafka "
-                    f"timestamps as {each.unit}. Declare timestamp({each.unit}) and replay the loaded transactions, or "
-                    "set Topic(ignored_fields=…) if the times are right"
-                )
-            else:
-                yield (
-                    f"column {each.column} of topic {self.topic} has timestamps without a zone, which are read as UTC "
-                    f'but decide dates in {each.timezone}. If they are local times, set timezone="{each.timezone}" in '
-                    'the format and replay the loaded transactions. Otherwise set timezone="UTC" there'
-                )
+        return (each.describe(self.topic) for each in self.suspect_times)
 
 
 def rename_advice(field: str) -> str:

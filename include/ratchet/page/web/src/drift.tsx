@@ -1,6 +1,18 @@
 import type { Drift } from "./api";
 import { Command, Table } from "./components";
-import { counted, number } from "./format";
+import { capitalize, counted, number } from "./format";
+
+export const hasChangedFields = (drift: Drift) => drift.undeclared_count + drift.vanished.length > 0;
+
+/** The timestamps of a topic that are probably in the wrong unit or time zone. */
+export function TimeNotice({ drift }: { drift: Drift }) {
+  return (
+    <section className="note long" aria-label={`Suspect timestamps in ${drift.topic}`}>
+      <strong>Suspect timestamps in topic {drift.topic}</strong>
+      {drift.time_warnings.map((text) => <p key={text}>{capitalize(text)}.</p>)}
+    </section>
+  );
+}
 
 /** The fields of a topic's recent records that differ from its declared columns. */
 export function DriftNotice({ drift }: { drift: Drift }) {
@@ -29,10 +41,7 @@ export function DriftNotice({ drift }: { drift: Drift }) {
       )}
       {unnamed > 0 && <p>{undeclared.length ? `And ${counted(unnamed, "more undeclared field")}.` : `${counted(unnamed, "undeclared field")}, not named because the pipeline is private. Compare a record with the spec.`}</p>}
       {columns && <p>Add inside the Python string of the format's columns (a sink takes only the name and type): <Command line={columns} /></p>}
-      {drift.suspect_times.map((each) => each.unit
-        ? <p key={each.column + each.unit}>Column {each.column} has times in 1970, which would be near their Kafka timestamps as {each.unit}. Declare <code>timestamp({each.unit})</code> and replay the loaded transactions.</p>
-        : <p key={each.column}>Column {each.column} has timestamps without a zone, which are read as UTC but decide dates in {each.timezone}. If they are local times, set <code>timezone="{each.timezone}"</code> in the format and replay the loaded transactions. Otherwise set <code>timezone="UTC"</code> there.</p>)}
-      {(drift.undeclared_count + vanished.length > 0 || drift.suspect_times.some((each) => each.unit)) && <p>To stop reporting a field, list it in <code>Topic(ignored_fields=…)</code>.</p>}
+      <p>To stop reporting a field, list it in <code>Topic(ignored_fields=…)</code>.</p>
     </section>
   );
 }

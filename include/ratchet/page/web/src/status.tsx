@@ -1,6 +1,7 @@
 // Status and metrics that the pipeline list and the detail pages share.
 import type { Lag, Pipeline, SourceDifference, Unfinished } from "./api";
 import { Badge } from "./components";
+import { hasChangedFields } from "./drift";
 import { ago, between, counted, number, rate, seconds } from "./format";
 import { to } from "./hooks";
 import { summarize } from "./mirrors";
@@ -64,7 +65,7 @@ export function progress(transaction: Unfinished): string {
 
 export function Status({ pipeline, differences }: { pipeline: Pipeline; differences: SourceDifference[] }) {
   const [kind, label, detail] = statusOf(pipeline, differences);
-  return <><Badge kind={kind}>{label}</Badge>{detail && <small>{detail}</small>}{pipeline.drift.length > 0 && <small>Schema drift</small>}</>;
+  return <><Badge kind={kind}>{label}</Badge>{detail && <small>{detail}</small>}{pipeline.drift.some(hasChangedFields) && <small>Schema drift</small>}{pipeline.drift.some((each) => each.time_warnings.length > 0) && <small>Suspect timestamps</small>}</>;
 }
 
 export function DeadLetters({ pipeline: { pipeline: name, dead_letters: letters } }: { pipeline: Pipeline }) {
