@@ -251,7 +251,7 @@ def test_migrate_does_what_it_can_and_one_pipeline_alone_where_it_is_asked(ledge
     assert [refused["pipeline"] for refused in answer["refused"]] == ["line"]
     assert "two: twos: up to date" in answer["said"]
     status, out, err = ratchet("migrate", "two", "three", **where)
-    assert (status, out) == (1, "") and "there is no pipeline 'three'. Known pipelines: line, two" in err
+    assert (status, out) == (1, "") and err.startswith("error RAT-101: misfits.three: cannot be imported: NameError")
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pkgutil
 import re
 import sys
-from collections.abc import Container, Iterable, Iterator, ValuesView
+from collections.abc import Collection, Container, Iterable, Iterator, ValuesView
 from contextlib import suppress
 from pathlib import Path
 from typing import cast
@@ -79,17 +79,25 @@ def load_pipeline(name: str) -> Pipeline:
                 if spec.name == name:
                     return spec
     folders = project.folders_of(package)
-    specs, faults = _read_all(where for where in modules() if not _names_another(folders, where, name))
+    specs, faults = _read_all(where for where in modules() if _literal_name(folders, where) in (None, name))
     if name in specs and not faults:
         return specs[name]
     specs, faults = read_specs()
     if name not in specs:
-        raise SpecError(
-            f"there is no pipeline {name!r}. Known pipelines: {', '.join(sorted(specs)) or 'none'}"
-            + "".join(f"; {fault}" for fault in faults)
-            + ("" if specs or faults else f". {none_found()}")
-        )
+        raise SpecError(_describe_missing(folders, name, specs, faults))
     return specs[name]
+
+
+def _describe_missing(folders: list[Path], name: str, loaded: Collection[str], faults: list[str]) -> str:
+    """Explain why a pipeline was not loaded, starting with the errors of the modules that may define it."""
+    declared = {fault: _literal_name(folders, fault.partition(": ")[0]) for fault in faults}
+    if own := [fault for fault in faults if (declared[fault] or fault.partition(": ")[0].rpartition(".")[2]) == name]:
+        return "; ".join(own)
+    known = f"Known pipelines: {', '.join(sorted(loaded)) or 'none'}"
+    if possible := [fault.removesuffix(".") for fault in faults if declared[fault] is None]:
+        return f"{'; '.join(possible)}. No spec that could be loaded defines pipeline {name!r}. {known}"
+    missing = "; ".join([f"there is no pipeline {name!r}. {known}", *faults])
+    return missing if loaded or faults else f"{missing}. {none_found()}"
 
 
 def modules() -> list[str]:
@@ -149,14 +157,14 @@ def _items(value: object) -> list[object]:
     return [value]
 
 
-def _names_another(folders: list[Path], module: str, name: str) -> bool:
-    """Whether a module assigns PIPELINE once, with a literal name other than `name`."""
+def _literal_name(folders: list[Path], module: str) -> str | None:
+    """Return the name of a module's pipeline, if the module assigns PIPELINE once and with a literal name."""
     try:
         source = (folders[0] / f"{module.rpartition('.')[2]}.py").read_bytes()
     except OSError:
-        return False
+        return None
     literal = _LITERAL_NAME.search(source)
-    return literal is not None and literal[1].decode() != name and source.count(b"PIPELINE") == 1
+    return literal[1].decode() if literal and source.count(b"PIPELINE") == 1 else None
 
 
 def _is_named(where: str, spec: Pipeline) -> bool:
