@@ -26,13 +26,20 @@ def only_rows(records: pa.Table) -> dict[str, pa.Table]:
     return {"rows": records}
 
 
+def both(records: pa.Table) -> dict[str, pa.Table]:
+    return {"log": records, "totals": records}
+
+
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
         ({"of": "rows", "max": "amount bigint"}, "in a view over 'rows'"),
         ({"of": "rows", "min": "amount bigint"}, "in a view over 'rows'"),
         ({"of": ""}, "at least 1 character"),
-        *(({"of": name}, "Set of to 'rows', or remove of") for name in ("typo", "log", "totals", "other")),
+        *(
+            ({"of": name}, "Set of to 'rows'. To total the records instead, remove of,")
+            for name in ("typo", "log", "totals", "other")
+        ),
         ({"of": "rows", "key": "city string"}, "no column 'city'. Add it there"),
         ({"of": "rows", "sum": "amount int"}, "Use the same type"),
         ({"of": "rows", "key": "shop string not null"}, "not null in both"),
@@ -41,6 +48,44 @@ def only_rows(records: pa.Table) -> dict[str, pa.Table]:
 def test_invalid_totals(fields, message):
     with pytest.raises(SpecError, match=message):
         spec(FIRST, TOTALS, Append("log", columns=COLUMNS), Accumulate("other", count="n", **fields))
+
+
+@pytest.mark.parametrize(
+    ("before", "steps", "after"),
+    [
+        (None, "remove of", None),
+        (Sql(log=SELECT), "remove of and add a statement for 'totals'", Sql(log=SELECT, totals=SELECT)),
+        (Sql(log=SELECT, totals=SELECT), "remove of", Sql(log=SELECT, totals=SELECT)),
+        (f"{__name__}:only_rows", "remove of and return rows for 'totals' from the transform", f"{__name__}:both"),
+    ],
+)
+def test_advice_to_remove_of_lists_every_step(before, steps, after):
+    log = Append("log", columns=COLUMNS)
+    with pytest.raises(SpecError, match=f"instead, {steps}, under a new name if the sink was already migrated"):
+        spec(log, TOTALS.model_copy(update={"of": "log"}), transform=before)
+    corrected = spec(log, TOTALS.model_copy(update={"of": None}), transform=after)
+    if not isinstance(after, Sql):
+        totals = testing.run(corrected, [Record({"shop": "a", "amount": 2}, key="1")])["totals"]
+        assert totals == [{"shop": "a", "amount_sum": 2, "n": 1}]
+
+
+@pytest.mark.parametrize("topic", [{"tombstones": "delete"}, {"tombstones": "delete", "compacted": True}])
+def test_advice_omits_remedies_that_would_fail(topic):
+    shops = Upsert("shops", key="id string", columns="shop string")
+    with pytest.raises(SpecError, match=r"Set of to 'rows'$"):
+        spec(shops, UPSERT, TOTALS.model_copy(update={"of": "typo"}), topic=topic)
+    assert spec(shops, UPSERT, TOTALS, topic=topic).sink("totals").derived_from == "rows"
+
+
+def test_advice_to_set_of_lists_every_step():
+    ids, totals = First("rows", key="id string", columns="shop string"), {"of": None, "max": "amount bigint"}
+    (warning,) = warnings_of(spec(ids, TOTALS.model_copy(update=totals), transform=Sql(rows=SELECT, totals=SELECT)))
+    assert (
+        "set of=\"rows\" and remove 'totals' from the transform and move min and max to another Accumulate and "
+        "declare `amount bigint` in 'rows'," in warning
+    )
+    peak = Accumulate("peak", key="shop string", max="amount bigint")
+    assert not list(warnings_of(spec(FIRST, TOTALS, peak, transform=Sql(rows=SELECT, peak=SELECT))))
 
 
 @pytest.mark.parametrize("gate", [MaxChange("totals", 2), Condition("some", "exists (select from totals)")])

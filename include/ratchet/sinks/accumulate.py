@@ -19,6 +19,8 @@ from ratchet.sinks.types import ALL, POSITION, TXID
 from ratchet.spec.columns import IDENTIFIER, Column, parse_columns
 from ratchet.spec.declaration import LONGEST_NAME, sink_columns
 from ratchet.spec.parts import DeclaredSink
+from ratchet.spec.source import Topic
+from ratchet.spec.sql import Sql
 from ratchet.spec.types import BIGINT, Boolean, Decimal, Type, Uuid, is_scalar
 
 if TYPE_CHECKING:
@@ -99,28 +101,40 @@ class Accumulate(Keyed, frozen=True):
     def derived_from(self) -> str | None:
         return self.of
 
-    def parent_problems(self, sinks: Sequence[DeclaredSink]) -> Iterator[str]:
+    def parent_problems(
+        self, sinks: Sequence[DeclaredSink], source: Topic | None = None, transform: object = None
+    ) -> Iterator[str]:
         if self.of is None:
             return
         subject = f"{self.name!r} totals {self.of!r}"
-        candidates = [sink.name for sink in sinks if isinstance(sink, Keyed) and sink.has_positions]
-        parent = next((sink for sink in sinks if sink.name == self.of), None)
-        if parent is None or parent.name not in candidates:
-            remedy = f"Set of to {' or '.join(map(repr, candidates))}" if candidates else "Add one"
-            yield (
-                f"{subject}, which is not a First or Upsert in the same list of sinks. {remedy}, or remove of to total "
-                "the records"
-            )
+        candidates = {sink.name: sink for sink in sinks if isinstance(sink, Keyed) and sink.has_positions}
+        if self.of in candidates:
+            yield from (f"{subject}, {problem}" for problem in self._column_problems(candidates[self.of]))
             return
+        fitting = [repr(name) for name, sink in candidates.items() if not any(self._column_problems(sink))]
+        remedy = f"Set of to {' or '.join(fitting)}" if fitting else "Name or add one that has this sink's columns"
+        if steps := source and self._steps_to_total_records(source, transform):
+            remedy += f". To total the records instead, {steps}, under a new name if the sink was already migrated"
+        yield f"{subject}, which is not a First or Upsert in the same list of sinks. {remedy}"
+
+    def _steps_to_total_records(self, source: Topic, transform: object) -> str | None:
+        """Return all the changes that make the spec valid without `of`, or None if the source cannot feed the sink."""
+        if transform is None:
+            return None if source.compacted or self.model_copy(update={"of": None}).lacks(source) else "remove of"
+        if not isinstance(transform, Sql):
+            return f"remove of and return rows for {self.name!r} from the transform"
+        return "remove of" + f" and add a statement for {self.name!r}" * (self.name not in transform.statements)
+
+    def _column_problems(self, parent: DeclaredSink) -> Iterator[str]:
         available = {column.name: column for column in parent.needed}
         for column in self.needed:
             source = available.get(column.name)
             if source is None:
-                yield f"{subject}, which has no column {column.name!r}. Add it there, or use {', '.join(available)}"
+                yield f"which has no column {column.name!r}. Add it there, or use {', '.join(available)}"
             elif source.type != column.type:
-                yield f"{subject}, where {column.name!r} is {source.type} and not {column.type}. Use the same type"
+                yield f"where {column.name!r} is {source.type} and not {column.type}. Use the same type"
             elif source.nullable and not column.nullable:
-                yield f"{subject}, where {column.name!r} can be null. Declare it not null in both sinks or in neither"
+                yield f"where {column.name!r} can be null. Declare it not null in both sinks or in neither"
 
     def columns_of(self, part: str) -> tuple[Column, ...]:
         """The declared columns of `key`, `sum`, `min` or `max`."""

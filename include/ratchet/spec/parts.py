@@ -99,8 +99,13 @@ class DeclaredSink(Declaration, ABC, frozen=True):
         """The sink from whose rows the commit computes this one. A derived sink receives no records."""
         return None
 
-    def parent_problems(self, sinks: Sequence[DeclaredSink]) -> Iterator[str]:
-        """Yield the reasons why it cannot be derived from its parent among these sinks."""
+    def parent_problems(
+        self, sinks: Sequence[DeclaredSink], source: Topic | None = None, transform: object = None
+    ) -> Iterator[str]:
+        """Yield the reasons why it cannot be derived from its parent among these sinks.
+
+        The pipeline's `source` and `transform` decide which remedies are possible.
+        """
         return iter(())
 
     @property

@@ -260,7 +260,9 @@ class Pipeline(Declaration, frozen=True):
                     f"sinks: {sink.name!r} finds the latest record of a key by offset, but offsets of different topics "
                     "are not comparable. Set an order column"
                 )
-            yield from (f"sinks: {problem}" for problem in sink.parent_problems(self.sinks))
+            yield from (
+                f"sinks: {problem}" for problem in sink.parent_problems(self.sinks, self.source, self.transform)
+            )
             misfit = sink.misfit(self.source) or (sink.lacks(self.source) if self.transform is None else None)
             if misfit:
                 yield f"sinks: {misfit}"

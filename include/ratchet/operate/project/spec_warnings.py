@@ -12,6 +12,7 @@ from ratchet.sinks.accumulate import Accumulate
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.upsert import Upsert
 from ratchet.spec.columns import RecordPart
+from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.sql import Sql
 from ratchet.spec.statement import Statement, statement_of
@@ -59,8 +60,23 @@ def _duplicate_warnings(spec: Pipeline) -> Iterator[str]:
                 rows = "duplicates that {!r} drops" if sink.deduplicates_by else "versions that {!r} replaces"
                 yield (
                     f"{spec.name}: sink {total.name!r} adds up every record, including the {rows.format(sink.name)}. "
-                    f'To count each row once, set of="{sink.name}", under a new name if the sink already has rows.'
+                    f"To count each row once, {_steps_to_total_rows(spec, total, sink)}, under a new name if the sink "
+                    "was already migrated."
                 )
+
+
+def _steps_to_total_rows(spec: Pipeline, total: Accumulate, parent: DeclaredSink) -> str:
+    """List all the changes that make the spec valid with `of`."""
+    steps = [f'set of="{parent.name}"']
+    if spec.transform is not None:
+        steps.append(f"remove {total.name!r} from the transform")
+    if total.min or total.max:
+        steps.append("move min and max to another Accumulate")
+    available = {(c.name, c.type, nullable) for c in parent.needed for nullable in (c.nullable, True)}
+    columns = dict.fromkeys((*total.columns_of("key"), *total.columns_of("sum")))
+    if missing := [str(c) for c in columns if (c.name, c.type, c.nullable) not in available]:
+        steps.append(f"declare `{', '.join(missing)}` in {parent.name!r}")
+    return " and ".join(steps)
 
 
 def _period_warnings(spec: Pipeline) -> Iterator[str]:
