@@ -10,7 +10,7 @@ import pytest
 from pyspark.sql import functions as F
 from typer.testing import CliRunner
 
-from ratchet import Accumulate, Append, Sql, cli
+from ratchet import Accumulate, Append, First, Sql, cli
 from ratchet.commands import context as command
 from ratchet.errors import RatchetError, RecordsLost, SettingsError, TopicChanged, TransformError
 from ratchet.operate.migrate import migrate
@@ -20,6 +20,7 @@ from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.transforms.kinds import spark_reason
 from tests.answers import answer
 from tests.ledger.planning.test_next_plan import everything
+from tests.ledger.running import here
 from tests.source.topics import delete_topic
 
 from .rig import SINK, numbered, spec_of
@@ -83,10 +84,10 @@ def test_it_shows_what_a_slice_of_the_same_records_writes(rig, transform):
         with pytest.raises(SettingsError, match="this requires Spark because its transform uses (DataFrames|SQL)"):
             look(rig, spec)
     else:
-        here = look(rig, spec)
-        assert here.engine == "this process" and here.ranges == by_spark.ranges
-        for sink in here.sinks:
-            assert rows(here, sink) == rows(by_spark, sink), sink
+        local = look(rig, spec)
+        assert local.engine == "this process" and local.ranges == by_spark.ranges
+        for sink in local.sinks:
+            assert rows(local, sink) == rows(by_spark, sink), sink
     (work,) = rig.begin(spec)
     assert sorted(work.ranges) == sorted(by_spark.ranges)
     rig.check(spec, work, rig.run(spec, work))
@@ -264,3 +265,20 @@ def test_the_command_prints_a_table_for_each_sink_and_nothing_that_a_terminal_ob
     assert CliRunner().invoke(cli.app, ["preview", "p", "--partition", "0"]).exit_code == 2
     done = CliRunner().invoke(cli.app, ["preview", "p", "--partition", "0", "--offset", "3"])
     assert done.stdout.splitlines()[1].strip() == "rows: 1 row", done.stdout
+
+
+@pytest.mark.slow
+def test_the_command_shows_the_warnings_of_validate(rig, monkeypatch):
+    topic = rig.topic()
+    sinks = [First("rows", key="a int", columns="b string"), Accumulate("totals", key="b string", count="n")]
+    spec = spec_of(topic, None, sinks=sinks)
+    monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: spec)
+    migrate(rig.ledger.url, [spec])
+    env = {"RATCHET_LEDGER_URL": rig.ledger.url, "RATCHET_KAFKA": json.dumps(rig.kafka), "RATCHET_SPARK": ""}
+    warning = "sink 'totals' adds up every record"
+    for values, summary in (((), "no records are waiting"), (VALUES[:1], "rows: 1 row")):
+        rig.send(topic, *values)
+        code, output, _ = here(["preview", "p"], env)
+        assert code == 0 and summary in output and f"WARNING: {warning}" in output
+    (shown,) = answer("preview", here(["preview", "p", "--json"], env)[1])["warnings"]
+    assert shown.startswith(warning)

@@ -49,6 +49,7 @@ def preview(
     """Show the sink rows and dead letters that the next records would produce, without writing anything."""
     from ratchet.ledger.transactions import read_line
     from ratchet.operate.preview_ranges import next_records, records_at
+    from ratchet.operate.project.pipeline_warnings import PipelineWarnings
     from ratchet.protocol.offsets.start import lookups, times
     from ratchet.source.kafka import Kafka
     from ratchet.source.offsets import KnownLogs
@@ -80,6 +81,7 @@ def preview(
         if url and work.ranges:
             session = stack.enter_context(session_for(spec, url, connections.kafka, preview=True))
         result = run(spec, work, connections, session)
+    result = replace(result, warnings=(*PipelineWarnings().of(spec), *result.warnings))
     if as_json:
         print_json({**asdict(result), "sinks": {name: [*map(_plain, rows)] for name, rows in result.sinks.items()}})
     else:
@@ -107,8 +109,10 @@ def _format_preview(result: Preview, max_lines: int) -> Iterator[Text | Table]:
     """Yield a summary and one table per sink."""
     from ratchet.spark.preview import MAX_ROWS
 
+    warnings = [Text(f"WARNING: {warning}", style="yellow") for warning in result.warnings]
     if not result.ranges:
         yield Text(f"{result.pipeline}: no records are waiting. Use --partition and --offset to preview loaded ones.")
+        yield from warnings
         return
     ranges = ", ".join(map(str, result.ranges))
     yield Text(f"{result.pipeline}: {counted(sum(map(len, result.ranges)), 'offset')}, {ranges}, by {result.engine}")
@@ -123,7 +127,7 @@ def _format_preview(result: Preview, max_lines: int) -> Iterator[Text | Table]:
         yield table
         if omitted := len(rows) - table.row_count:
             yield Text(f"… and {counted(omitted, 'more row')}, which --json shows")
-    yield from (Text(f"WARNING: {warning}", style="yellow") for warning in result.warnings)
+    yield from warnings
 
 
 def _table(title: str, rows: Sequence[Mapping[str, Any]]) -> Table:

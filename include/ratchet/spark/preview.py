@@ -40,7 +40,8 @@ class Preview:
     sinks: Mapping[str, tuple[Mapping[str, Any], ...]]
     """{sink: rows}, in the order of the records."""
     warnings: tuple[str, ...] = ()
-    """The operations of a DataFrame transform whose results depend on the batch or the attempt."""
+    """The operations of a DataFrame transform whose results depend on the batch or the attempt. The command adds the
+    warnings of `ratchet validate`."""
 
 
 def preview(spec: Pipeline, work: SliceWork, servers: Servers, spark: SparkSession | None) -> Preview:

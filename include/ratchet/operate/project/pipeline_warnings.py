@@ -1,4 +1,4 @@
-"""Selects the warnings about a valid spec that `validate`, `migrate`, `doctor` and the DAG's documentation show."""
+"""Selects the spec warnings that `validate`, `migrate`, `preview`, `doctor` and the DAG's documentation show."""
 
 from __future__ import annotations
 
