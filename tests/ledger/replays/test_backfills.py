@@ -106,7 +106,9 @@ def test_shared_transaction_is_replayed_once(loaded):
     assert isinstance(first.begin(), Begun)
     second = box.backfill(2, created)
     assert box.work(second).run_id == "day_1"
-    assert all(box.complete(each)[0] for each in (first, second))
+    (first_done, own), (second_done, sibling) = map(box.complete, (first, second))
+    assert first_done and second_done and all("sales: 3 rows changed" in note for note in (own, sibling))
+    assert "transaction 1, so the counts above overlap with theirs" in sibling and "overlap" not in own
     assert box.complete(box.backfill(3, created))[0] and box.replayed() == [1]
     assert box.complete(box.backfill(3, clear=1))[0] and box.replayed() == [1, 1]
 

@@ -182,15 +182,17 @@ def _replays(
     conn: Connection, spec: Pipeline, request: Request, coverage: Coverage, requested: Period | None
 ) -> tuple[dict[str, RowChanges], list[str]]:
     changes, lines, own = dict[str, RowChanges](), list[str](), own_commits(conn, request)
+    replayed = set[int]()
     starts = (read_transaction(conn, spec.name, *commit).opened_at for commit in own)
     if request.txids and (since := request.since or min(starts, default=None)):
         revisions = replays_since(conn, spec.name, request.txids, since)
-        changes = combined_changes(spec, revisions)
+        changes, replayed = combined_changes(spec, revisions), {row.txid for row in revisions}
         lines += describe_same_code(conn, spec, [row.txid for row in revisions], since) if request.period else []
         lines += describe_replays(conn, spec, request.txids, since, requested)
     if done := set(coverage.having(Status.DONE)).intersection(request.txids):
         by_others = done - {txid for txid, _ in own}
-        shared = f" Other runs processed {spans(by_others)}." if by_others else ""
+        overlap = ", so the counts above overlap with theirs" if by_others & replayed else ""
+        shared = f" Other runs processed {spans(by_others)}{overlap}." if by_others else ""
         lines.append(f"Code version: {spec.code_hash}.{shared}")
     if kept := coverage.having(Status.UNAFFECTED):
         lines.append(f"Kept {spans(kept)}, which came from the current code version and cannot be replayed.")
