@@ -31,8 +31,9 @@ class _Field(NamedTuple):
 class TimeFields:
     """Finds the results that read a column from another field, or with another type, unit or time zone.
 
-    Two names are the same field if a code version has listed both, as a rename does. A result whose formats are not in
-    the ledger counts as unchanged.
+    Two names are the same field if a code version has listed both, as a rename does. Unlike `FormatMapping`, which
+    compares two declarations to find lost values, this still holds after the old name is removed. A result whose
+    formats are not in the ledger counts as unchanged.
     """
 
     def __init__(self, conn: Connection, spec: Pipeline, column: str):
