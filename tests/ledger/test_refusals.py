@@ -43,7 +43,7 @@ def test_what_was_voted_must_be_what_is_written(ledger, log):
     rows = rows_of(SPEC, work)
     rows["rows"] = rows["rows"][:-1] + rows["rows"][:1]
     sinks = write_all(ledger, SPEC, work, rows)
-    with pytest.raises(Refused, match=r"1 rows of partition 0 have a duplicate \(_partition, _offset, _n\)"):
+    with pytest.raises(Refused, match=r"1 row of partition 0 has a duplicate \(_partition, _offset, _n\)"):
         cast_vote(ledger, SPEC, work.token, vote_of(SPEC, work, sinks))
     assert state(ledger, 1) is State.ABORTED
 
@@ -162,7 +162,7 @@ def test_rows_that_two_writers_of_a_vote_have_both_written_are_refused(ledger, l
         # Sums have no positions, so that only what accepted the attempts can know.
         cast_vote(ledger, SPEC, work.token, vote)
         return
-    with pytest.raises(Refused, match=r"1 rows of partition 0 have a duplicate \(_partition, _offset, _n\)"):
+    with pytest.raises(Refused, match=r"1 row of partition 0 has a duplicate \(_partition, _offset, _n\)"):
         cast_vote(ledger, SPEC, work.token, vote)
 
 

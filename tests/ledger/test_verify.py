@@ -62,8 +62,8 @@ def test_what_is_whole_is_found_whole(whole):
             "update DELTA set _txid = 2 where _offset = 3 and _txid = 1",
             "rows of transaction 2, which is not committed",
         ),
-        ("update totals set a_sum = a_sum + 1 where k = '0'", "1 rows of the table differ from the merged deltas"),
-        ("delete from latest where k = '0-1'", "1 rows of the table differ from the merged deltas"),
+        ("update totals set a_sum = a_sum + 1 where k = '0'", "1 row of the table differs from the merged deltas"),
+        ("delete from latest where k = '0-1'", "1 row of the table differs from the merged deltas"),
         ('update ratchet_delta."public.totals" set n = n + 1 where _txid = 3', "transaction 3 is not the one"),
         (
             "update ratchet_delta.dead_letters set value = 'x' where _txid = 1",
@@ -188,7 +188,7 @@ def test_since_a_transaction_what_is_before_it_is_taken_as_verified_and_what_fol
         with whole.begin() as conn:
             conn.execute(text(damage))
         assert [since for since in range(1, 6) if found(since)] == list(range(1, last + 1)), damage
-    assert "1 rows of the table differ from the merged deltas" in " ".join(found(5))
+    assert "1 row of the table differs from the merged deltas" in " ".join(found(5))
 
 
 def test_a_column_may_have_any_name_that_a_query_has(ledger, log):

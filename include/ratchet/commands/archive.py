@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from ratchet.errors import SettingsError
+from ratchet.ledger.work import counted
 
 
 def archive(
@@ -27,7 +28,8 @@ def archive(
     if not specs:
         raise SettingsError(none_found())
     contents = contents_for(list(specs.values()), include or ())
-    typer.echo(f"packing {', '.join(['ratchet', *contents.packages])} and {len(contents.distributions)} dependencies")
+    dependencies = counted(len(contents.distributions), "dependency", "dependencies")
+    typer.echo(f"packing {', '.join(['ratchet', *contents.packages])} and {dependencies}")
     for name in contents.data_files:
         typer.echo(f"  with data file {name}")
     for message in credential_warnings(package_files(contents.packages)):

@@ -15,6 +15,7 @@ from ratchet.destinations.direct import Staged
 from ratchet.destinations.storage.volume import Volume, concurrently
 from ratchet.destinations.storage.writers import DataFile
 from ratchet.errors import StagedFilesUnusable
+from ratchet.ledger.work import counted
 from ratchet.logs import get_logger
 
 MANY_FILES, SMALL_BYTES = 32, 8 << 20
@@ -93,7 +94,9 @@ def load(volume: Volume, staged: Staged, where: str, current: TableLayout | None
         if size != file.bytes:
             raise unusable(f"a data file was {'deleted' if size is None else 'changed'}")
     if (rows := sum(file.rows for file in files)) != staged.rows:
-        raise StagedFilesUnusable(f"{where}: the manifests list {rows:,} rows, but the ledger records {staged.rows:,}")
+        raise StagedFilesUnusable(
+            f"{where}: the manifests list {counted(rows, 'row')}, but the ledger records {staged.rows:,}"
+        )
     return manifests
 
 

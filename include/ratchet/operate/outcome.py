@@ -121,7 +121,10 @@ def losses_of(pipeline: str, change: Change, *, dry_run: bool = False) -> list[s
     """Describe each range that is accepted as lost."""
     is_, are = ("would be", "would be") if dry_run else ("is", "are")
     where = f"{change} {is_} VOIDED" if change.slice is None else f"{pipeline}: {change}, slice {change.slice}"
-    return [f"{where}: {r}, {len(r):,} offsets, {are} accepted as lost" for r in change.ranges]
+    return [
+        f"{where}: {r}, {counted(len(r), 'offset')}, {is_ if len(r) == 1 else are} accepted as lost"
+        for r in change.ranges
+    ]
 
 
 def deferral_lines(pipeline: str, change: Change, *, dry_run: bool = False) -> list[str]:

@@ -36,7 +36,7 @@ from ratchet.ledger.transactions import (
     read_line,
     read_transaction,
 )
-from ratchet.ledger.work import Claim, clause, turn_of
+from ratchet.ledger.work import Claim, clause, counted, turn_of
 from ratchet.logs import get_logger, progress_step
 from ratchet.protocol import (
     cutoffs,
@@ -544,7 +544,8 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         if record_erasures.mark_replayed(conn, spec.name, row.txid):
             sink_gaps.record_missed(conn, spec, line, now)
     notify(conn, spec.name)
-    how = "replacing the previous result" if row.releases is None else f"with {row.records:,} released dead letters"
+    released = counted(row.records or 0, "released dead letter")
+    how = "replacing the previous result" if row.releases is None else f"with {released}"
     how = f"as a repair of {', '.join(repaired)} only" if repaired else how
     how += f"; {sink_gaps.describe_skipped(spec, skipped)}" if skipped else ""
     is_complete = not (awaited or record_erasures.awaits_only_delivery(conn, spec.name))

@@ -16,6 +16,7 @@ from sqlalchemy.exc import DBAPIError, OperationalError
 
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.work import counted
 from ratchet.sinks import delta
 from ratchet.sinks.planning import Query, with_estimate
 from ratchet.sinks.port import Rows, Sink
@@ -94,7 +95,8 @@ class MaxDeadLetters(Gate, frozen=True):
     def ask(self, conn: Connection, of: Prepared) -> Answer:
         dead, records = of.rows(DEAD_LETTERS), of.records + of.erased
         ratio = dead / records if records else 0.0
-        why = f"{dead:,} of {records:,} records are dead letters, {ratio:.4g}; the limit is {self.ratio:.4g}"
+        are = "is a dead letter" if dead == 1 else "are dead letters"
+        why = f"{dead:,} of {counted(records, 'record')} {are}, {ratio:.4g}; the limit is {self.ratio:.4g}"
         return {"yes": ratio <= self.ratio, "why": why, "dead_letters": dead, "records": records, "ratio": ratio}
 
 
@@ -140,8 +142,9 @@ class MaxChange(Gate, frozen=True):
         least = 0 if self.sink in of.skipping else usual / self.factor
         greatest = usual * self.factor
         why = (
-            f"{self.sink} has {rows:,} rows from {of.records:,} records, {now:.4g} per record; the median of the last "
-            f"{len(before)} transactions is {usual:.4g}, so the allowed range is {least:.4g} to {greatest:.4g}"
+            f"{self.sink} has {counted(rows, 'row')} from {counted(of.records, 'record')}, {now:.4g} per record; the "
+            f"median of the last {counted(len(before), 'transaction')} is {usual:.4g}, so the allowed range is "
+            f"{least:.4g} to {greatest:.4g}"
         )
         adjusted = (rows + usual * of.erased) / (of.records + of.erased)
         return {

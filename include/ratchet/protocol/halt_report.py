@@ -8,7 +8,7 @@ from typing import Protocol
 
 from ratchet.errors import DestinationRefused, StagedFilesUnusable
 from ratchet.ledger.refusals import Refusal, RowReference
-from ratchet.ledger.work import utc
+from ratchet.ledger.work import counted, utc
 from ratchet.spec.quoting import command_for
 
 
@@ -114,7 +114,7 @@ def ways_out(pipeline: str, txid: int, run_id: str) -> tuple[WayOut, ...]:
 def why_halted(row: Stopped) -> str:
     """Describe a halt in one line: the transaction, the time, the cause and the recovery options."""
     clear, retry, void = ways_out(row.pipeline, row.txid, row.run_id)
-    failures = "1 failure" if row.failures == 1 else f"{row.failures} failures"
+    failures = counted(row.failures, "failure")
     return (
         f"{row.pipeline} is halted at transaction {row.txid} since {utc(row.halted_at)}, after {failures}: "
         f"{str(row.reason).rstrip('.')}. To recover, {clear.what}, or run `{retry.command}`, or {void.what} with "

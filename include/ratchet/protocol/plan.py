@@ -15,7 +15,7 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import losses, ranges, slices, topics
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.transactions import read_line
-from ratchet.ledger.work import OffsetRange, divided
+from ratchet.ledger.work import OffsetRange, counted, divided
 from ratchet.protocol.offsets import topics as offsets_topics
 from ratchet.protocol.offsets.generations import ends, source_of, truncated_logs
 from ratchet.source.interval import IntervalEnd
@@ -131,7 +131,8 @@ def check_readable(pipeline: str, course: Course, offsets: TopicOffsets) -> None
         if offsets.beginning[partition] > until:
             missing = offsets.range(partition, until, offsets.beginning[partition])
             raise RecordsLost(
-                f"{where}: retention has deleted {missing}, {len(missing):,} offsets that were never loaded; nothing "
+                f"{where}: retention has deleted {missing}, "
+                f"{counted(len(missing), 'offset that was', 'offsets that were')} never loaded; nothing "
                 "was planned. Increase the topic's retention.ms, and continue without the missing records with "
                 f"`ratchet accept-loss {pipeline} --reason …`"
             )

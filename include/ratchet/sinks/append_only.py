@@ -12,7 +12,7 @@ from sqlalchemy import ColumnElement, Connection, FromClause, Select, Table, del
 from sqlalchemy.dialects.postgresql import ARRAY
 
 from ratchet.ledger.faults import Faults
-from ratchet.ledger.work import OffsetRange
+from ratchet.ledger.work import OffsetRange, counted
 from ratchet.sinks import catalog, delta, erasures, measuring, narrowing, released, retention
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.checksum import MODULUS, row_hash
@@ -161,9 +161,9 @@ class Kept(Sink, frozen=True):
                 continue
             if txid <= expired:
                 if rows:
-                    faults.add(f"{prefix} has {rows:,} rows that should have been deleted on expiry")
+                    faults.add(f"{prefix} has {counted(rows, 'row')} that should have been deleted on expiry")
             elif rows != expected.rows[index]:
-                faults.add(f"{prefix} has {rows:,} rows, but the ledger records {expected.rows[index]:,}")
+                faults.add(f"{prefix} has {counted(rows, 'row')}, but the ledger records {expected.rows[index]:,}")
             elif rows and (dropped := [missing[each] for each in schemas.of(txid) if missing[each]]):
                 faults.add(f"{prefix} was written with column {dropped[0]}, which no longer exists")
             elif actual.checksums[index] != expected.checksums[index]:

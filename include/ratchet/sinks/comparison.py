@@ -14,6 +14,7 @@ from sqlalchemy import Connection, Table, and_, func, insert, literal, select, u
 
 from ratchet.errors import LedgerUnreachable, Refused
 from ratchet.ledger.connection import driver_of
+from ratchet.ledger.work import counted
 from ratchet.sinks import catalog, delta
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.binary import COPY_BEGINS, COPY_ENDS
@@ -84,12 +85,13 @@ class SinkDifference:
         return not (self.added or self.removed or self.changed or self.cleared)
 
     def __str__(self) -> str:
+        before = counted(self.before, self.counts.removesuffix("s"))
         if self.is_same:
-            return f"{self.sink}: {self.before:,} {self.counts}, unchanged"
+            return f"{self.sink}: {before}, unchanged"
         details = f"{self.added:,} added, {self.removed:,} removed, {self.changed:,} changed"
         for name, rows in self.cleared.items():
             details += f", {rows:,} would lose the value of the removed column {name}"
-        return f"{self.sink}: {details}; {self.before:,} {self.counts} before, {self.after:,} after"
+        return f"{self.sink}: {details}; {before} before, {self.after:,} after"
 
 
 def create_candidate_table(conn: Connection, sink: Sink) -> Table:
@@ -206,8 +208,9 @@ def _check_repeated(conn: Connection, sink: Sink, candidate: Table) -> None:
     repeated = conn.execute(select(rows - distinct)).scalar_one()
     if repeated:
         raise Refused(
-            f"{sink.name}: {repeated:,} rows have a duplicate ({', '.join(sink.identity)}); a transform that returns "
-            "several rows per record must number them in _n, and a join must not duplicate records"
+            f"{sink.name}: {counted(repeated, 'row has', 'rows have')} a duplicate ({', '.join(sink.identity)}); a "
+            "transform that returns several rows per record must number them in _n, and a join must not duplicate "
+            "records"
         )
 
 

@@ -9,7 +9,7 @@ from sqlalchemy import ColumnElement, Connection, FromClause, Table, delete
 from ratchet.errors import StageMismatch
 from ratchet.ledger import letters
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, dead_letter_deltas, dead_letters
-from ratchet.ledger.work import Relation
+from ratchet.ledger.work import Relation, counted
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.port import Applied, Delta, Taken, Touched
 from ratchet.sinks.types import PIPELINE, POSITION
@@ -87,8 +87,8 @@ class DeadLetters(Kept, frozen=True):
         conn.execute(delete(self.rows_table).where(*which))
         if taken.rows != of.release.letters:
             raise StageMismatch(
-                f"{of.pipeline}: transaction {of.txid}: the release would remove {taken.rows:,} dead letters, but the "
-                f"ledger records {of.release.letters:,}"
+                f"{of.pipeline}: transaction {of.txid}: the release would remove "
+                f"{counted(taken.rows, 'dead letter')}, but the ledger records {of.release.letters:,}"
             )
         return taken
 

@@ -13,16 +13,20 @@ from sqlalchemy.dialects.postgresql import ARRAY
 
 from ratchet.errors import StageMismatch
 from ratchet.ledger.schema import dead_letter_deltas
-from ratchet.ledger.work import OffsetRange, Relation
+from ratchet.ledger.work import OffsetRange, Relation, counted
 from ratchet.sinks.planning import by_index, pairs
 from ratchet.sinks.port import Delta, Rows, Sink
 from ratchet.sinks.types import TXID, WRITER, sql_column, sql_type
 from ratchet.spec.declaration import LONGEST_NAME
 
 DUPLICATE = (
-    "have a duplicate (_partition, _offset, _n); a transform that returns several rows per record must number them in "
+    "a duplicate (_partition, _offset, _n); a transform that returns several rows per record must number them in "
     "_n, and a join must not duplicate records"
 )
+
+
+def duplicates_message(rows: int, partition: int) -> str:
+    return f"{counted(rows, 'row')} of partition {partition} {'has' if rows == 1 else 'have'} {DUPLICATE}"
 
 
 @lru_cache(maxsize=256)
@@ -61,8 +65,8 @@ def check_count(of: Delta, sink: Sink, count: int) -> int:
     """Return the row count, or raise StageMismatch if it differs from the votes."""
     if count != of.rows.count:
         raise StageMismatch(
-            f"{of.pipeline}: transaction {of.txid}, {sink.name}: found {count:,} rows, but the ledger records "
-            f"{of.rows.count:,}"
+            f"{of.pipeline}: transaction {of.txid}, {sink.name}: found {counted(count, 'row')}, but the ledger "
+            f"records {of.rows.count:,}"
         )
     return count
 
@@ -101,13 +105,13 @@ def position_fault(
         ).group_by(unique.c._partition)
     ).all()
     if sum(row[3] for row in result) != rows.count:
-        return f"found {sum(row[3] for row in result):,} rows, but the ledger records {rows.count:,}"
+        return f"found {counted(sum(row[3] for row in result), 'row')}, but the ledger records {rows.count:,}"
     for partition, lowest, highest, times, distinct in result:
         foreign = range_fault(ranges, partition, lowest, highest)
         if foreign:
             return foreign
         if times != distinct:
-            return f"{times - distinct:,} rows of partition {partition} {DUPLICATE}"
+            return duplicates_message(times - distinct, partition)
     return None
 
 

@@ -447,7 +447,8 @@ class Keyed(Sink, frozen=True):
 
     def verify_state(self, conn: Connection, since: int, head: int) -> Check:
         unlike = self.unlike(conn, head, since)
-        faults = (f"{unlike:,} rows of the table differ from the merged deltas",) if unlike else ()
+        rows = counted(unlike, "row of the table differs", "rows of the table differ")
+        faults = (f"{rows} from the merged deltas",) if unlike else ()
         return Check(f"{self.name}: state", 1, faults)
 
     def contents(self, conn: Connection, of: Voted) -> tuple[int, int]:

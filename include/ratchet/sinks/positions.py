@@ -17,7 +17,7 @@ from sqlalchemy import ColumnElement, Connection, Select, func, select
 
 from ratchet.ledger import writers
 from ratchet.ledger.schema import dead_letter_deltas
-from ratchet.ledger.work import OffsetRange
+from ratchet.ledger.work import OffsetRange, counted
 from ratchet.sinks import delta
 from ratchet.sinks.port import Rows, Sink
 
@@ -71,13 +71,13 @@ def position_fault(conn: Connection, rows: Rows, ranges: Iterable[OffsetRange]) 
     runs = list(_runs(conn, rows))
     count = sum(int((each.until - each.first).sum()) for each in runs)
     if count != rows.count:
-        return f"found {count:,} rows, but the ledger records {rows.count:,}"
+        return f"found {counted(count, 'row')}, but the ledger records {rows.count:,}"
     for each in runs:
         if foreign := delta.range_fault(ranges, each.partition, int(each.first.min()), int(each.until.max()) - 1):
             return foreign
         repeats = np.flatnonzero((each.n[1:] == each.n[:-1]) & (each.first[1:] < each.until[:-1]))
         if len(repeats):
-            return f"rows of partition {each.partition}, offset {each.first[repeats[0] + 1]} {delta.DUPLICATE}"
+            return f"rows of partition {each.partition}, offset {each.first[repeats[0] + 1]} have {delta.DUPLICATE}"
     return None
 
 

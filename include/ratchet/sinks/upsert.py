@@ -12,7 +12,7 @@ from sqlalchemy import CTE, Connection, FromClause, Table, and_, case, func, or_
 from sqlalchemy.sql.selectable import LateralFromClause
 
 from ratchet.errors import Refused, StageMismatch
-from ratchet.ledger.work import OffsetRange
+from ratchet.ledger.work import OffsetRange, counted
 from ratchet.sinks import delta
 from ratchet.sinks.bulk_merge import Update
 from ratchet.sinks.key_search import KeySearch
@@ -327,8 +327,9 @@ class Upsert(Keyed, frozen=True):
         if self.order is None and living != changed:
             self._check_earlier(conn, of, self._mine(of))
             raise StageMismatch(
-                f"{of.pipeline}: transaction {of.txid}, {self.name}: {changed:,} of {living:,} rows were merged, so "
-                f"the table does not match its deltas. Run `ratchet verify {of.pipeline}` for details."
+                f"{of.pipeline}: transaction {of.txid}, {self.name}: the merge wrote {changed:,} of "
+                f"{counted(living, 'row')}, so the table does not match its deltas. "
+                f"Run `ratchet verify {of.pipeline}` for details."
             )
 
     def _check_deletions(self, conn: Connection, of: Delta) -> None:

@@ -24,7 +24,7 @@ from ratchet.ledger.connection import Ledger, be_patient, be_quick, driver_of
 from ratchet.ledger.fence import hold_try
 from ratchet.ledger.linger import closing_after
 from ratchet.ledger.manifest import Chunk
-from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag, clause
+from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag, clause, counted
 from ratchet.sinks.binary import encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
 from ratchet.sinks.first import First
@@ -267,8 +267,8 @@ class Writer:
                 copy.write(encoder.finish())
             if cursor.rowcount != rows:
                 raise WritingFailed(
-                    f"{self._where}: sink {sink.name!r}: PostgreSQL stored {cursor.rowcount:,} of {rows:,} rows. "
-                    "Remove the trigger that discards rows from the table."
+                    f"{self._where}: sink {sink.name!r}: PostgreSQL stored {cursor.rowcount:,} of "
+                    f"{counted(rows, 'row')}. Remove the trigger that discards rows from the table."
                 )
 
     def _connect(self) -> None:

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TypeVar
 
 from ratchet.ledger.topics import Topics, number_of
-from ratchet.ledger.work import OffsetRange, utc
+from ratchet.ledger.work import OffsetRange, counted, utc
 from ratchet.source.interval import FutureRecords
 from ratchet.source.lineage import Lineage
 from ratchet.spec.consumer_group import ConsumerGroup
@@ -175,8 +175,10 @@ class TopicOffsets:
             if only_hanging and not blocker.hangs:
                 continue
             where = self.topics.said(partition)
+            blocked = self.end[partition] - blocker.offset
+            are = "is" if blocked == 1 else "are"
             messages.append(
-                f"{self.end[partition] - blocker.offset:,} offsets of {where} starting at {blocker.offset} are blocked "
+                f"{counted(blocked, 'offset')} of {where} starting at {blocker.offset} {are} blocked "
                 f"by an open Kafka transaction of producer {blocker.producer_id} (epoch {blocker.epoch}), which last "
                 f"wrote at {utc(blocker.wrote_at)}"
             )

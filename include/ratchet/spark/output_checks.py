@@ -9,7 +9,7 @@ import pyarrow as pa
 
 from ratchet.errors import TransformError
 from ratchet.ledger.work import OffsetRange
-from ratchet.sinks.delta import DUPLICATE, overlap_message
+from ratchet.sinks.delta import duplicates_message, overlap_message
 from ratchet.sinks.forms import canonicalize
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.port import Sink
@@ -45,7 +45,7 @@ def _positions(sink: Sink, rows: pa.Table) -> list[Position]:
 
 def _duplicate(positions: Sequence[Position]) -> str | None:
     extra = Counter(each[0] for each in positions) - Counter(each[0] for each in set(positions))
-    return f"{extra[min(extra)]:,} rows of partition {min(extra)} {DUPLICATE}" if extra else None
+    return duplicates_message(extra[min(extra)], min(extra)) if extra else None
 
 
 def _overlap(positions: Sequence[Position], rejected: set[Position]) -> str | None:

@@ -18,7 +18,7 @@ from ratchet.formats.missing import nearest
 from ratchet.ledger import iam
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import titled
-from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote
+from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote, counted
 from ratchet.logs import get_logger, progress_step
 from ratchet.protocol import direct, event_times
 from ratchet.protocol.eligibility import retention_advice
@@ -416,8 +416,8 @@ def _reached(spec: Pipeline, work: SliceWork, tally: Tally, client: Kafka | None
             left = client.committed_records_between(rest)
             if left:
                 raise IncompleteRead(
-                    f"{_where(spec, work)}: the job stopped before {rest}, which holds {left:,} committed records; "
-                    "the slice can be retried"
+                    f"{_where(spec, work)}: the job stopped before {rest}, which holds "
+                    f"{counted(left, 'committed record')}; the slice can be retried"
                 )
         until[r.partition] = r.until_offset
     return until

@@ -25,7 +25,8 @@ class Declaration(BaseModel, frozen=True):
         kind = type(self).__name__
         positional = self.positional()
         if len(args) > len(positional):
-            raise SpecError(f"{kind} takes {len(positional)} positional arguments, not {len(args)}")
+            plural = "s" * (len(positional) != 1)
+            raise SpecError(f"{kind} takes {len(positional)} positional argument{plural}, not {len(args)}")
         for name, value in zip(positional, args, strict=False):
             if name in data:
                 raise SpecError(f"{kind}.{name}: given both as a positional and as a keyword argument")

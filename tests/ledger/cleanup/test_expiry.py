@@ -200,7 +200,7 @@ def test_pruned_rows_expire_together(line, monkeypatch, at_once):
         (
             "insert into {0} (a, b, _txid, _writer, _source, _partition, _offset, _n) "
             "select 1, 'p', 1, _writer, _source, _partition, _offset, _n from {0} where _txid = 4 limit 1",
-            "every: transaction 1 has 1 rows that should have been deleted on expiry",
+            "every: transaction 1 has 1 row that should have been deleted on expiry",
         ),
     ],
 )

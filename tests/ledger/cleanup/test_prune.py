@@ -105,7 +105,7 @@ def test_verify_finds_altered_state_after_a_prune(aged):
     with aged.begin() as conn:
         conn.execute(text("insert into totals (k, a_sum, n, _txid) values ('foreign', 1, 1, 1)"))
     (fault,) = faults(aged)
-    assert fault == "1 rows of the table differ from the merged deltas"
+    assert fault == "1 row of the table differs from the merged deltas"
 
 
 @pytest.mark.parametrize("was_stuck", [False, True])

@@ -78,7 +78,7 @@ def test_refused_replay_leaves_no_rows(box):
 def test_missing_row_keeps_the_old_result(box):
     claim = prepare(box)
     box.query(f"delete from {TABLE} where v = 2")
-    with pytest.raises(Refused, match="found 1 rows, but the ledger records 2"):
+    with pytest.raises(Refused, match="found 1 row, but the ledger records 2"):
         commit(box._ledger, box.spec, claim, box._open)
     check_readers(box, OLD)
 

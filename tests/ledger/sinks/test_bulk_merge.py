@@ -180,7 +180,7 @@ def test_row_lost_after_the_summary_aborts_the_commit(
 
     monkeypatch.setattr("ratchet.ledger.background.BackgroundRead", FinishedRead)
     before_first_write(ledger, lambda: query(ledger, """delete from ratchet_delta."public.last" where k = 'a'"""))
-    with pytest.raises(Refused, match="found 1 rows, but the ledger records 2"):
+    with pytest.raises(Refused, match="found 1 row, but the ledger records 2"):
         load(ledger, log, [("a", 1), ("b", 2)])
     assert query(ledger, "select k from last") == []
 

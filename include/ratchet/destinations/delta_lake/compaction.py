@@ -24,6 +24,7 @@ from ratchet.destinations.delta_lake.staging import statistics_of, without_tilde
 from ratchet.destinations.storage.parquet_batches import open_parquet, read_batches
 from ratchet.destinations.storage.volume import Volume
 from ratchet.destinations.storage.writers import DataFile, ParquetFile, Writers
+from ratchet.ledger.work import counted
 
 FEATURES = frozenset(
     {"appendOnly", "changeDataFeed", "checkConstraints", "columnMapping", "generatedColumns", "invariants"}
@@ -169,4 +170,4 @@ def _read(volume: Volume, small: SmallFile, schema: pa.Schema) -> Iterator[pa.Re
             rows += len(batch)
             yield pa.record_batch(columns, schema=schema)
     if rows != expected:
-        raise ValueError(f"data file {small.path} has {rows:,} rows, but the table's log records {expected:,}")
+        raise ValueError(f"data file {small.path} has {counted(rows, 'row')}, but the table's log records {expected:,}")

@@ -372,9 +372,9 @@ class KafkaTopicClient(Outside):
             )
         if partitions != stored.partitions:
             raise DestinationRefused(
-                f"{self._where}: the topic has {partitions} partitions instead of {stored.partitions}, so the rows of "
-                "a key could be split across partitions and lose their order; nothing was sent since the change. "
-                f"Declare a new topic or, to keep this one, {self._attach_advice}."
+                f"{self._where}: the topic has {counted(partitions, 'partition')} instead of {stored.partitions}, so "
+                "the rows of a key could be split across partitions and lose their order; nothing was sent since the "
+                f"change. Declare a new topic or, to keep this one, {self._attach_advice}."
             )
 
     @property

@@ -25,6 +25,7 @@ from ratchet.errors import DestinationRefused, LedgerUnreachable, StagedFilesUnu
 from ratchet.ledger import chunks, steps
 from ratchet.ledger.chunks import Entry
 from ratchet.ledger.connection import driver_of
+from ratchet.ledger.work import counted
 from ratchet.sinks.staging import Staging
 from ratchet.spec.quoting import command_for
 
@@ -110,7 +111,10 @@ class KafkaTopicPublisher(KafkaTopicClient, Publisher):
         if topic_id != stored.topic_id:
             problem = "was deleted and recreated, so its earlier records are lost"
         elif partitions != stored.partitions:
-            problem = f"has {partitions} partitions instead of {stored.partitions}, so keys would move between them"
+            problem = (
+                f"has {counted(partitions, 'partition')} instead of {stored.partitions}, so keys would move between "
+                "them"
+            )
         else:
             return
         raise DestinationRefused(

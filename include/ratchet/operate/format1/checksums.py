@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection
 
 from sqlalchemy import Connection, text
 
+from ratchet.ledger.work import counted
 from ratchet.operate.format1.replacement import execute, names
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.port import Sink
@@ -65,7 +66,8 @@ def convert_dead_letters(conn: Connection, say: Callable[[str], None]) -> None:
         ]
         conn.execute(_ADJUST_VOTE, [{**vote, "modulus": MODULUS} for vote in votes])
         if number % _BATCHES_PER_REPORT == 0:
-            say(f"ledger: converted the checksums of {(number - 1) * _BATCH_ROWS + len(batch):,} dead letters")
+            total = (number - 1) * _BATCH_ROWS + len(batch)
+            say(f"ledger: converted the checksums of {counted(total, 'dead letter')}")
 
 
 def convert_fingerprints(conn: Connection, pipeline: str, sink: Sink, old_columns: Collection[str]) -> None:

@@ -15,6 +15,7 @@ from sqlalchemy import Connection, exists, or_, select, update
 from ratchet.errors import NotMigrated
 from ratchet.ledger.replication import set_missing_identities
 from ratchet.ledger.schema import pipelines, targets
+from ratchet.ledger.work import counted
 from ratchet.operate.format1 import checksums
 from ratchet.operate.format1.ledger import pipeline_roles
 from ratchet.operate.format1.replacement import OLD_SCHEMA, Replacement, execute, names
@@ -86,7 +87,7 @@ def convert(conn: Connection, pipeline: str, sink: Sink, say: Callable[[str], No
     table.set_aside()
     result = tables.create(conn, pipeline, sink)
     set_missing_identities(conn)
-    say(f"{pipeline}: {sink.name}: copied {_copy(conn, sink, table, columns):,} rows")
+    say(f"{pipeline}: {sink.name}: copied {counted(_copy(conn, sink, table, columns), 'row')}")
     table.transfer(sink.home, [f"{table.old[1]}_{suffix}" for suffix in ("txid", "once")], pipeline_roles(conn))
     if deltas:
         checksums.convert_fingerprints(conn, pipeline, sink, columns)

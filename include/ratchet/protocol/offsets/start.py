@@ -13,7 +13,7 @@ from ratchet.errors import Fenced, SpecError
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import ranges, sources
 from ratchet.ledger.topics import Topics, of_line
-from ratchet.ledger.work import utc
+from ratchet.ledger.work import counted, utc
 from ratchet.protocol.offsets import saved_starts
 from ratchet.protocol.offsets.groups import group_starts
 from ratchet.source.offsets import GroupMetadata, StartLookups, TopicOffsets
@@ -58,7 +58,8 @@ class StartingOffsets:
         positions = [f"{self.topics.said(p)} at {offset}" for p, offset in sorted(self.starts.items())]
         more = f" and {len(positions) - _LISTED_PARTITIONS} more" if len(positions) > _LISTED_PARTITIONS else ""
         before = sum(max(offset - self.logs[p], 0) for p, offset in self.starts.items())
-        skipped = f"; {before:,} earlier offsets in Kafka are skipped" if before else ""
+        earlier = counted(before, "earlier offset in Kafka is", "earlier offsets in Kafka are")
+        skipped = f"; {earlier} skipped" if before else ""
         return (
             f"the pipeline starts with begin={_short(self.rule)}{self.origin}: "
             f"{', '.join(positions[:_LISTED_PARTITIONS])}{more}{skipped}"
