@@ -1,5 +1,6 @@
 """A Backfill into an empty keyed sink, after Kafka's retention has deleted the earlier records."""
 
+import json
 import re
 from contextlib import closing
 
@@ -31,6 +32,10 @@ def test_backfill_fails_until_the_gap_is_accepted(deployed, servers):
 
     run = backfill()
     assert (run["state"], pipeline.values("first")) == ("failed", [])
-    pipeline.command(*re.search(r"`ratchet (accept-loss [^`]*)`", run["note"])[1].replace("…", "test").split())
-    assert backfill()["state"] == "success"
+    accept, replay = (each.replace("…", "test").split() for each in re.findall(r"`ratchet ([^`]*)`", run["note"]))
+    pipeline.command(*accept)
+    run = backfill()
+    assert (run["state"], pipeline.values("first")) == ("success", [])
+    assert "filled_first was left out" in run["note"]
+    pipeline.command(*replay, "--wait", seconds=300, env={"RATCHET_KAFKA": json.dumps(servers.kafka)})
     assert pipeline.values("first") == [(n, n + 1) for n in range(5, 10)]
