@@ -156,8 +156,8 @@ class Line(Runs, Shown):
 
     # The command.
 
-    def command(self, *said: str, seconds: float = 60, env: dict[str, str] | None = None) -> str:
-        """What `ratchet …` prints; it must succeed."""
+    def command(self, *said: str, seconds: float = 60, env: dict[str, str] | None = None, status: int = 0) -> str:
+        """What `ratchet …` prints; it must exit with `status`."""
         done = subprocess.run(
             [sys.executable, "-m", "ratchet", *said],
             env={
@@ -172,7 +172,7 @@ class Line(Runs, Shown):
             text=True,
             timeout=seconds,
         )
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == status, done.stderr
         return done.stdout
 
     # The ledger and Kafka.
