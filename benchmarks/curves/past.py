@@ -25,8 +25,8 @@ from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
-from ratchet.protocol.follow_up_runs import wants_another_run
 from ratchet.protocol.plan import reached
+from ratchet.protocol.planning.follow_up_runs import wants_another_run
 
 PARTITIONS = 10
 SIZES = (1_000, 10_000, 100_000, 1_000_000)

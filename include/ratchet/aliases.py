@@ -39,7 +39,7 @@ ALIASES: dict[str, str | dict[str, str]] = {
         "Topic": "ratchet",
         "Upsert": "ratchet",
     },
-    "ratchet.protocol.another": "ratchet.protocol.follow_up_runs",
+    "ratchet.protocol.another": "ratchet.protocol.planning.follow_up_runs",
     "ratchet.protocol.halt": "ratchet.protocol.halt_report",
     "ratchet.spark.checksum": "ratchet.sinks.checksum",
     "ratchet.spark.engine": {"process_slice": "ratchet.legacy"},

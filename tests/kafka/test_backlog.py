@@ -15,8 +15,8 @@ from ratchet import Append, Json, Pipeline, Topic
 from ratchet.operate.next_plan import lines_of, upcoming
 from ratchet.operate.replays import time_scan
 from ratchet.protocol.begin_result import Begun, Skip
-from ratchet.protocol.follow_up_runs import WaitingRecords, wants_another_run
-from ratchet.protocol.time_ranges import Overlap
+from ratchet.protocol.planning.follow_up_runs import WaitingRecords, wants_another_run
+from ratchet.protocol.times.time_ranges import Overlap
 from ratchet.source.port import Origin
 from tests.ledger.replays.test_backfills import Runs, day
 from tests.ledger.replays.test_event_time import overlap

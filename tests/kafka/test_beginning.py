@@ -175,7 +175,7 @@ def test_a_first_begin_that_is_killed_and_repeated_begins_where_it_had_said(rig:
 
     rig.send([-1, 1])
     with monkeypatch.context() as cut_off:
-        cut_off.setattr("ratchet.protocol.allocate.anchor", killed)
+        cut_off.setattr("ratchet.protocol.planning.allocate.anchor", killed)
         with pytest.raises(Killed):
             rig.run("latest", "a")
     rig.send([2], partition=1)

@@ -33,7 +33,7 @@ from ratchet.operate.migration.new_tables import inheriting_privileges
 from ratchet.operate.roles import grant
 from ratchet.operate.upkeep import upkeep
 from ratchet.protocol import direct
-from ratchet.protocol.sizing import Capacity
+from ratchet.protocol.planning.sizing import Capacity
 from ratchet.testing import Sandbox
 from ratchet.transforms.kinds import kind_of
 from ratchet.values.endpoint import Endpoint

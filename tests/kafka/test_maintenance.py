@@ -27,8 +27,8 @@ from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at, resume
 from ratchet.operate.replays.replay import ask
 from ratchet.operate.runs.runner import Runner
-from ratchet.protocol import due
 from ratchet.protocol.begin import begin
+from ratchet.protocol.planning import due
 from ratchet.source.kafka import Kafka
 from tests.kafka.driven import Driven, send
 from tests.source.topics import delete_topic

@@ -18,7 +18,7 @@ from ratchet.operate.deletion.drop import drop
 from ratchet.operate.migrate import migrate
 from ratchet.operate.replays import time_scan
 from ratchet.protocol.commit import commit
-from ratchet.protocol.time_ranges import Overlap, overlapping
+from ratchet.protocol.times.time_ranges import Overlap, overlapping
 from ratchet.source.kafka import Kafka
 from tests.ledger.replays.test_time_ranges import stored
 from tests.ledger.staging import do

@@ -23,10 +23,10 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at, resume
-from ratchet.protocol.arrivals import MIN_BACKOFF_SECONDS
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skipped
 from ratchet.protocol.claims import settle
+from ratchet.protocol.planning.arrivals import MIN_BACKOFF_SECONDS
 from ratchet.source.kafka import Kafka
 from tests.kafka.driven import Driven, send
 from tests.ledger.staging import always_active

@@ -18,7 +18,7 @@ from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun, Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow_up_runs import waiting_records
+from ratchet.protocol.planning.follow_up_runs import waiting_records
 from ratchet.sinks.lookup import sink_of
 from tests.proof.reference import Made
 

@@ -7,7 +7,7 @@ from ratchet.ledger.work import Run
 from ratchet.operate.pauses import pause_at, resume
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skipped
-from ratchet.protocol.follow_up_runs import wants_another_run
+from ratchet.protocol.planning.follow_up_runs import wants_another_run
 
 from .staging import (
     PLAIN,

@@ -16,8 +16,8 @@ from ratchet.ledger.work import Run
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
-from ratchet.protocol.follow_up_runs import wants_another_run
 from ratchet.protocol.offsets import generations
+from ratchet.protocol.planning.follow_up_runs import wants_another_run
 from ratchet.source.interval import FutureRecords
 from ratchet.source.offsets import KnownLogs, OpenTransaction, TopicOffsets
 

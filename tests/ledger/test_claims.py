@@ -19,8 +19,8 @@ from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skip
 from ratchet.protocol.claims import end, settle
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow_up_runs import wants_another_run
 from ratchet.protocol.leases import renew
+from ratchet.protocol.planning.follow_up_runs import wants_another_run
 from ratchet.protocol.votes import cast_vote, take_try
 from tests.until import until
 

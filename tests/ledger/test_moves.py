@@ -21,7 +21,7 @@ from ratchet.protocol.begin import begin
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, Waits, commit
 from ratchet.protocol.failures import errors_recorded, last_error
-from ratchet.protocol.follow_up_runs import wants_another_run
+from ratchet.protocol.planning.follow_up_runs import wants_another_run
 from ratchet.protocol.votes import take_try, vote_no
 
 from .staging import SPEC, Log, always_active, appended, expire, fail, head, planned, prepare, start, state

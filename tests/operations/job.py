@@ -11,8 +11,9 @@ from ratchet import Pipeline
 from ratchet.errors import RecordsLost, ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceWork, Tag, Vote
-from ratchet.protocol import direct, event_times
+from ratchet.protocol import direct
 from ratchet.protocol.delivery.deliver import Open
+from ratchet.protocol.times import event_times
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.writer import Into, Writer, vote_for
 from ratchet.spark.tally import Tally

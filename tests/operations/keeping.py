@@ -22,7 +22,7 @@ from ratchet.operate.kept.deletion import prune_kept
 from ratchet.operate.replays import time_scan
 from ratchet.operate.runs.outcome import Outcome
 from ratchet.operate.snapshot.replay_window import replay_window
-from ratchet.protocol import erasures
+from ratchet.protocol.kept import erasures
 from ratchet.sinks.writer import Into, Writer
 from ratchet.spark.intake import Intake
 from ratchet.spark.servers import Servers as Connections

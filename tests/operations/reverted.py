@@ -36,7 +36,7 @@ FAULTS = {
     "erased-rows": Fault(
         plant(
             "a replay restores the erased rows of a sink that was replaced",
-            "protocol/eligibility.py",
+            "protocol/revisions/eligibility.py",
             "erasures.affected_txids(*span)",
             "{txid for sink in sinks_of(self.spec) "
             "for txid in erasures.sums_by_txid(self.conn, self.spec.name, sink.table, first, last)}",
@@ -67,7 +67,7 @@ FAULTS = {
             "operate/deletion/erase.py",
             "    check_published(conn, spec.name, erased.keys())\n",
             "",
-            ("protocol/eligibility.py", "repair.repairable(self.conn, self.spec, txid)", "()"),
+            ("protocol/revisions/eligibility.py", "repair.repairable(self.conn, self.spec, txid)", "()"),
         ),
         seed=13,
     ),

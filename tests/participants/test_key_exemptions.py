@@ -5,7 +5,7 @@ import json
 import pytest
 
 from ratchet import Debezium, Json, Pipeline, Topic, Upsert
-from ratchet.protocol.key_exemptions import exempt_fields, warning
+from ratchet.protocol.versions.key_exemptions import exempt_fields, warning
 from ratchet.spec.key_rule import digest
 
 from .readers import tuples

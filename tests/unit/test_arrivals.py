@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ratchet.protocol.arrivals import (
+from ratchet.protocol.planning.arrivals import (
     BLOCKED_CHECK_SECONDS,
     IDLE_CHECK_SECONDS,
     MAX_BACKOFF_SECONDS,

@@ -10,8 +10,8 @@ import pytest
 from ratchet import Append, Arrivals, Json, Pipeline, Topic
 from ratchet.operate.snapshot.run_rate import find_excessive_runs
 from ratchet.operate.snapshot.status import Rate
-from ratchet.protocol.arrivals import RUN_CREATION_SECONDS, ArrivalTracker, Arriving
-from ratchet.protocol.fair_queue import TURN_SECONDS, FairQueue, Turn
+from ratchet.protocol.planning.arrivals import RUN_CREATION_SECONDS, ArrivalTracker, Arriving
+from ratchet.protocol.planning.fair_queue import TURN_SECONDS, FairQueue, Turn
 from ratchet.spec.subscription import Subscription
 
 

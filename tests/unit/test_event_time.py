@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from ratchet import Append, Json, Pipeline, Route, Topic, Upsert
 from ratchet.errors import SpecError
 from ratchet.ledger.work import OffsetRange
-from ratchet.protocol.backlog import first_cut, is_cut
+from ratchet.protocol.planning.backlog import first_cut, is_cut
 from ratchet.values.time_spans import DAY, MAX_SPANS, merged
 
 NOW = datetime(2025, 12, 1, 12, tzinfo=UTC)

@@ -7,7 +7,13 @@ from datetime import UTC, datetime, timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ratchet.protocol.tombstones import _MAX_OBSERVATIONS, Observation, ReadWindow, read_window, with_observation
+from ratchet.protocol.planning.tombstones import (
+    _MAX_OBSERVATIONS,
+    Observation,
+    ReadWindow,
+    read_window,
+    with_observation,
+)
 
 START = datetime(2030, 1, 1, tzinfo=UTC)
 STEP = st.tuples(st.sampled_from(["write", "plan", "look"]), st.integers(0, 1), st.integers(1, 3))

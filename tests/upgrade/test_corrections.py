@@ -8,7 +8,7 @@ from ratchet.operate.dates import parse_period
 from ratchet.operate.migrate import migrate
 from ratchet.operate.snapshot import gaps
 from ratchet.operate.snapshot.versions import summaries
-from ratchet.protocol.time_ranges import Overlap, overlapping
+from ratchet.protocol.times.time_ranges import Overlap, overlapping
 
 from .releases import FORMAT_5, extract, python
 

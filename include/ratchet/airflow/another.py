@@ -36,7 +36,7 @@ def start_another(
     therefore get no run while slices wait for a slot, or without `kafka_offsets`. The last slice starts it instead.
     """
     from ratchet.ledger.transactions import read_line
-    from ratchet.protocol.follow_up_runs import (
+    from ratchet.protocol.planning.follow_up_runs import (
         AskedRevision,
         WaitingRecords,
         asked_revision,

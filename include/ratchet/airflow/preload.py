@@ -42,7 +42,7 @@ _FOR_TASKS = (
     "ratchet.operate.migration.key_inspection",
     "ratchet.operate.runs.runner",
     "ratchet.operate.upkeep",
-    "ratchet.protocol.follow_up_runs",
+    "ratchet.protocol.planning.follow_up_runs",
     "ratchet.protocol.begin",
     "ratchet.protocol.commit",
     "ratchet.source.kafka",

@@ -92,8 +92,9 @@ def _with_current_limits(spec: Pipeline, work: SliceWork, *, by_offset: bool = F
     """Add the limits that the next run would apply. A preview by offset also works without a ledger."""
     from ratchet.ledger import migrations
     from ratchet.operate.preview_ranges import without_erased
-    from ratchet.protocol import key_exemptions, row_limits
+    from ratchet.protocol import row_limits
     from ratchet.protocol.offsets import sink_starts
+    from ratchet.protocol.versions import key_exemptions
 
     reports = row_limits.ask(spec, partial(connection_of, spec))
     with suppress(RatchetError), ledger_of_environment() as ledger, ledger.snapshot() as conn:

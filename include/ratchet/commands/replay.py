@@ -144,7 +144,7 @@ def _scan(ledger: Ledger, spec: Pipeline, period: Period) -> None:
     """Read the time ranges that the ledger lacks. Those that stay unknown make the replay incomplete."""
     from ratchet.ledger.transactions import read_line
     from ratchet.operate.replays.time_scan import scan
-    from ratchet.protocol.time_ranges import overlapping
+    from ratchet.protocol.times.time_ranges import overlapping
 
     try:
         with progress(f"{spec.name}: reading timestamps") as reporter:
@@ -181,8 +181,8 @@ def _wait(ledger: Ledger, spec: Pipeline, asked: Asked, *, voided: bool) -> Aske
     from ratchet.operate.replays.plan import KAFKA_UNCHECKED
     from ratchet.operate.replays.replay import lines_of
     from ratchet.operate.snapshot.versions import summaries
-    from ratchet.protocol.replays import waiting
-    from ratchet.protocol.resends import describe_unsent
+    from ratchet.protocol.revisions.replays import waiting
+    from ratchet.protocol.revisions.resends import describe_unsent
 
     txids = sorted((*asked.txids, *asked.before))
     if not txids:

@@ -46,7 +46,7 @@ def status(
     from ratchet.operate.snapshot.run_rate import find_excessive_runs
     from ratchet.operate.snapshot.status import statuses
     from ratchet.operate.snapshot.words import format_status
-    from ratchet.protocol import key_exemptions
+    from ratchet.protocol.versions import key_exemptions
     from ratchet.spec.loading import load_pipeline, load_pipelines, read_specs
     from ratchet.values.time_advice import with_time_advice
 
@@ -93,8 +93,8 @@ def _with_versions(
     from ratchet.operate.snapshot.replay_window import SAMPLE, replay_window
     from ratchet.operate.snapshot.staleness import LIMIT, staleness
     from ratchet.operate.snapshot.versions import summaries
-    from ratchet.protocol import erasures
-    from ratchet.protocol.eligibility import Eligibility
+    from ratchet.protocol.kept import erasures
+    from ratchet.protocol.revisions.eligibility import Eligibility
 
     if not state.head:
         return state

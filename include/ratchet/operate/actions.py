@@ -34,13 +34,14 @@ from ratchet.operate.decisions import (
     remove_ranges,
 )
 from ratchet.operate.outcome import Change, Left, Move, Opened, Outcome, Start, left_lines, losses_of, opened_lines
-from ratchet.protocol import claims, due, halts, plan, sink_gaps, tombstones
+from ratchet.protocol import claims, halts, plan, sink_gaps
 from ratchet.protocol.begin import KafkaOffsets
-from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.offsets import generations, topics
 from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.offsets.generations import Cause
-from ratchet.protocol.tombstones import Observation
+from ratchet.protocol.planning import due, tombstones
+from ratchet.protocol.planning.tombstones import Observation
+from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 

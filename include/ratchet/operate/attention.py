@@ -11,7 +11,7 @@ from sqlalchemy import Connection, select, text
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import heads, pipelines
 from ratchet.ledger.states import UNFINISHED
-from ratchet.protocol import due
+from ratchet.protocol.planning import due
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.durations import capped
 from ratchet.spec.pipeline import Pipeline

@@ -37,9 +37,10 @@ from ratchet.operate.periods.registration import register_periods
 from ratchet.operate.replays import advice as replay_advice
 from ratchet.operate.replays import missing_history
 from ratchet.operate.roles import Granted, check_owner, grant
-from ratchet.protocol import code_versions, key_exemptions, sink_gaps
+from ratchet.protocol import sink_gaps
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.protocol.offsets import sink_starts
+from ratchet.protocol.versions import code_versions, key_exemptions
 from ratchet.sinks import catalog, tables
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink

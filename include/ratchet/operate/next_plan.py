@@ -11,13 +11,13 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.migrations import HEAD
 from ratchet.ledger.work import OffsetRange, Run, counted, name_of
 from ratchet.operate.migrate import differences, has_ledger, unseen
-from ratchet.protocol import due
-from ratchet.protocol.backlog import CUT_NOTE, OffsetsAt, planning_position
 from ratchet.protocol.begin import KafkaOffsets, begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.plan import Course, Slice, starts
+from ratchet.protocol.planning import due
+from ratchet.protocol.planning.backlog import CUT_NOTE, OffsetsAt, planning_position
+from ratchet.protocol.planning.sizing import RecordSize
 from ratchet.protocol.row_limits import ConnectionOf
-from ratchet.protocol.sizing import RecordSize
 from ratchet.source.interval import IntervalEnd
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline

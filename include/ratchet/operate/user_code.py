@@ -14,7 +14,7 @@ from ratchet.ledger.faults import Faults
 from ratchet.ledger.schema import events
 from ratchet.ledger.work import name_of
 from ratchet.protocol.committers import DETAIL
-from ratchet.protocol.repair import is_repair_event
+from ratchet.protocol.revisions.repair import is_repair_event
 from ratchet.sinks.port import Check
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.reference import load

@@ -29,9 +29,10 @@ from ratchet.operate.verification.gaps import verify_gaps
 from ratchet.operate.verification.kept import verify_kept
 from ratchet.operate.verification.limits import changed_checks
 from ratchet.operate.verification.masking import masked_sum
-from ratchet.protocol import code_versions, sink_gaps
-from ratchet.protocol.applied import are_applied, last_committed, voted
+from ratchet.protocol import sink_gaps
 from ratchet.protocol.delivery.deliver import Open, no_connections
+from ratchet.protocol.revisions.applied import are_applied, last_committed, voted
+from ratchet.protocol.versions import code_versions
 from ratchet.protocol.votes import work_as_committed
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sinks_of, totals_of

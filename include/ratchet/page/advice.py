@@ -14,8 +14,8 @@ from ratchet.operate.snapshot import gaps
 from ratchet.operate.snapshot.given_up import GivenUp, with_current_advice
 from ratchet.operate.snapshot.status import Standing, Status, Waits
 from ratchet.page.replays import retained_offsets
-from ratchet.protocol import erasures
-from ratchet.protocol.eligibility import Eligibility
+from ratchet.protocol.kept import erasures
+from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.time_advice import with_time_advice

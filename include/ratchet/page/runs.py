@@ -17,7 +17,7 @@ from ratchet.ledger.requests import Kind, Request, is_selected
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.snapshot.versions import TimeRange, time_ranges_of
-from ratchet.protocol import replays
+from ratchet.protocol.revisions import replays
 from ratchet.spec.pipeline import Pipeline
 
 LISTED = 200

@@ -26,8 +26,16 @@ from ratchet.ledger.rows import Binding, Line, Replay, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, clause, counted, utc
-from ratchet.protocol import backlog, claims, cutoffs, decoders, due, halts, offline, replays, sizing, tombstones
-from ratchet.protocol.allocate import (
+from ratchet.protocol import claims, halts
+from ratchet.protocol.begin_result import Begun, How, Skip, Skipped, build_result
+from ratchet.protocol.claims import IsActive
+from ratchet.protocol.deadlines import abort_overdue
+from ratchet.protocol.kept import offline
+from ratchet.protocol.offsets import generations
+from ratchet.protocol.offsets import start as start_offsets
+from ratchet.protocol.plan import end_of_interval, voted_and_gone
+from ratchet.protocol.planning import backlog, due, sizing, tombstones
+from ratchet.protocol.planning.allocate import (
     OffsetsRequest,
     OffsetsResponse,
     RunLimits,
@@ -36,16 +44,13 @@ from ratchet.protocol.allocate import (
     load_for,
     note_planned,
 )
-from ratchet.protocol.begin_result import Begun, How, Skip, Skipped, build_result
-from ratchet.protocol.claims import IsActive
-from ratchet.protocol.deadlines import abort_overdue
-from ratchet.protocol.eligibility import Eligibility
-from ratchet.protocol.offsets import generations
-from ratchet.protocol.offsets import start as start_offsets
-from ratchet.protocol.plan import end_of_interval, voted_and_gone
-from ratchet.protocol.retained_offsets import OffsetsNeeded
+from ratchet.protocol.revisions import replays
+from ratchet.protocol.revisions.eligibility import Eligibility
+from ratchet.protocol.revisions.retained_offsets import OffsetsNeeded
 from ratchet.protocol.row_limits import ConnectionOf
+from ratchet.protocol.times import cutoffs
 from ratchet.protocol.turns import waits_for
+from ratchet.protocol.versions import decoders
 from ratchet.sinks.schema import validation
 from ratchet.source.interval import IntervalEnd
 from ratchet.source.offsets import KnownLogs, TopicOffsets

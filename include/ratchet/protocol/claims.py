@@ -22,14 +22,14 @@ from ratchet.ledger.schema import runs, transactions
 from ratchet.ledger.states import UNFINISHED, State
 from ratchet.ledger.transactions import is_newest, is_row, is_unfinished, move, read_transaction, update_row
 from ratchet.ledger.work import Claim, Run
-from ratchet.protocol import code_versions, decoders
 from ratchet.protocol.deadlines import deadline
 from ratchet.protocol.failures import coded, last_code
 from ratchet.protocol.halts import LIFTED, count_failure, why_stopped
 from ratchet.protocol.leases import holds, lease
 from ratchet.protocol.plan import copy_cut
+from ratchet.protocol.planning.tombstones import ReadWindow
 from ratchet.protocol.prepare import prepare_if_complete
-from ratchet.protocol.tombstones import ReadWindow
+from ratchet.protocol.versions import code_versions, decoders
 from ratchet.sinks import stage
 from ratchet.spec.pipeline import Pipeline
 

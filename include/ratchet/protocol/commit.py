@@ -38,28 +38,21 @@ from ratchet.ledger.transactions import (
 )
 from ratchet.ledger.work import Claim, clause, counted, turn_of
 from ratchet.logs import get_logger, progress_step
-from ratchet.protocol import (
-    cutoffs,
-    decoders,
-    direct,
-    erasures,
-    key_collisions,
-    mirrors,
-    orphans,
-    repair,
-    sink_gaps,
-    stricter_decoders,
-)
-from ratchet.protocol.applied import newest_applied
+from ratchet.protocol import direct, key_collisions, mirrors, orphans, sink_gaps
 from ratchet.protocol.committers import Committers
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
 from ratchet.protocol.direct import Logs
-from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import commit_failed, first_line
 from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, failing, measured, updating_totals
 from ratchet.protocol.gates import is_passed, judge
 from ratchet.protocol.halts import why_stopped
+from ratchet.protocol.kept import erasures
+from ratchet.protocol.revisions import repair
+from ratchet.protocol.revisions.applied import newest_applied
+from ratchet.protocol.revisions.eligibility import Eligibility
+from ratchet.protocol.times import cutoffs
 from ratchet.protocol.turns import waits_for
+from ratchet.protocol.versions import decoders, stricter_decoders
 from ratchet.sinks import exchanged, stage
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Applied, Delta, Sink, Taken, Touched

@@ -11,8 +11,10 @@ from sqlalchemy import Connection
 from ratchet.ledger import channel, fence, history, requests, steps, transactions, writers
 from ratchet.ledger.states import State
 from ratchet.ledger.work import Run
-from ratchet.protocol import claims, deadlines, failures, halts, plan, prepare, replays, time_ranges, votes
+from ratchet.protocol import claims, deadlines, failures, halts, plan, prepare, votes
 from ratchet.protocol.offsets import generations
+from ratchet.protocol.revisions import replays
+from ratchet.protocol.times import time_ranges
 from ratchet.sinks.schema import merge_rules
 from ratchet.spec.pipeline import Pipeline
 

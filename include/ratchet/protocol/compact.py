@@ -15,7 +15,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, lock_rows
 from ratchet.ledger.work import counted
 from ratchet.logs import progress_step
-from ratchet.protocol.kept_horizon import unheld_until
+from ratchet.protocol.kept.kept_horizon import unheld_until
 from ratchet.sinks import exchanged
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink

@@ -20,10 +20,11 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_line, read_transaction
 from ratchet.ledger.work import Claim, clause
 from ratchet.logs import get_logger
-from ratchet.protocol import cleanup_errors, offline
+from ratchet.protocol import cleanup_errors
 from ratchet.protocol.delivery import rows as delivery_rows
 from ratchet.protocol.delivery.deliver import Open, current_mark, open_destination, peek_marker, printable
 from ratchet.protocol.failures import record_commit_failure
+from ratchet.protocol.kept import offline
 from ratchet.protocol.offsets import generations
 from ratchet.protocol.plan import voted_and_gone
 from ratchet.protocol.turns import waits_for

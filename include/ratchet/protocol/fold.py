@@ -16,10 +16,10 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_line
 from ratchet.logs import progress_step
-from ratchet.protocol import keeping
-from ratchet.protocol.applied import voted_of
 from ratchet.protocol.failures import first_line, refers_to_nothing, sqlstate_of
+from ratchet.protocol.kept import keeping
 from ratchet.protocol.offsets.generations import window
+from ratchet.protocol.revisions.applied import voted_of
 from ratchet.protocol.votes import read_votes, rows_of
 from ratchet.sinks import exchanged, released, stage
 from ratchet.sinks.checksum import MODULUS

@@ -15,10 +15,11 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_row, move, read_transaction
 from ratchet.logs import progress_step
-from ratchet.protocol import stricter_decoders, waivers
-from ratchet.protocol.applied import newest_whole, voted_of
 from ratchet.protocol.gate_kinds import Answer, Gate, Prepared
 from ratchet.protocol.offsets import sink_starts
+from ratchet.protocol.revisions import waivers
+from ratchet.protocol.revisions.applied import newest_whole, voted_of
+from ratchet.protocol.versions import stricter_decoders
 from ratchet.protocol.votes import read_votes, rows_of
 from ratchet.sinks import stage
 from ratchet.sinks.lookup import sinks_of

@@ -12,7 +12,8 @@ from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move
 from ratchet.ledger.work import Absent, counted
-from ratchet.protocol import keeping, time_ranges
+from ratchet.protocol.kept import keeping
+from ratchet.protocol.times import time_ranges
 from ratchet.spec.pipeline import Pipeline
 
 COMPACTED_AWAY = "compaction has removed some of its records"

@@ -10,7 +10,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, Vote, counted
 from ratchet.logs import get_logger
-from ratchet.protocol.eligibility import Eligibility
+from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.votes import Cast, cast_vote, vote_no
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.values.drift import Drift, rename_advice

@@ -12,11 +12,13 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, counted
-from ratchet.protocol import claims, offline, tombstones
-from ratchet.protocol.applied import newest_whole
-from ratchet.protocol.eligibility import Eligibility
+from ratchet.protocol import claims
+from ratchet.protocol.kept import offline
 from ratchet.protocol.plan import copy_cut, cut_letters
-from ratchet.protocol.retained_offsets import RetainedOffsets
+from ratchet.protocol.planning import tombstones
+from ratchet.protocol.revisions.applied import newest_whole
+from ratchet.protocol.revisions.eligibility import Eligibility
+from ratchet.protocol.revisions.retained_offsets import RetainedOffsets
 from ratchet.spec.pipeline import Pipeline
 
 

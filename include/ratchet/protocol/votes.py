@@ -24,12 +24,16 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_transaction
 from ratchet.ledger.work import Claim, Relation, SinkVote, SliceToken, SliceWork, Vote, counted
 from ratchet.logs import progress_step
-from ratchet.protocol import code_versions, cutoffs, keeping, key_exemptions, row_limits, tombstones
+from ratchet.protocol import row_limits
 from ratchet.protocol.failures import other_code
+from ratchet.protocol.kept import keeping
 from ratchet.protocol.offsets import sink_starts
 from ratchet.protocol.offsets.generations import lineages, source_of
 from ratchet.protocol.plan import read_ranges
+from ratchet.protocol.planning import tombstones
 from ratchet.protocol.prepare import Prepared, prepare_if_complete
+from ratchet.protocol.times import cutoffs
+from ratchet.protocol.versions import code_versions, key_exemptions
 from ratchet.sinks import delta, positions, stage
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Rows, Sink

@@ -20,10 +20,11 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote, counted
 from ratchet.logs import get_logger, progress_step
-from ratchet.protocol import direct, event_times
-from ratchet.protocol.eligibility import retention_advice
+from ratchet.protocol import direct
 from ratchet.protocol.mirrors import with_sightings
-from ratchet.protocol.sizing import MEASURE_FROM
+from ratchet.protocol.planning.sizing import MEASURE_FROM
+from ratchet.protocol.revisions.eligibility import retention_advice
+from ratchet.protocol.times import event_times
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.staging import Staging

@@ -34,12 +34,13 @@ from ratchet.operate.replays import release, replay
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify
-from ratchet.protocol import direct, event_times, row_limits
+from ratchet.protocol import direct, row_limits
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.process import process_slice
+from ratchet.protocol.times import event_times
 from ratchet.protocol.votes import take_try
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.writer import Into, Writer, vote_for

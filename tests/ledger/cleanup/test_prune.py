@@ -17,7 +17,6 @@ from ratchet.ledger.work import Run
 from ratchet.operate.deletion.prune import _delete_batch, lines_of, prune
 from ratchet.operate.replays.replay import ask
 from ratchet.operate.verify import verify
-from ratchet.protocol import replays
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
@@ -25,6 +24,7 @@ from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
 from ratchet.protocol.offsets import saved_starts
 from ratchet.protocol.plan import previous_until
+from ratchet.protocol.revisions import replays
 from ratchet.protocol.votes import cast_vote
 
 from ..staging import (

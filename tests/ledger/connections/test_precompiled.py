@@ -14,7 +14,7 @@ from ratchet.operate.effects import effects_of
 from ratchet.protocol.commit import commit
 from ratchet.protocol.common_queries import common_queries
 from ratchet.protocol.failures import last_error
-from ratchet.protocol.follow_up_runs import asked_revision
+from ratchet.protocol.planning.follow_up_runs import asked_revision
 
 from ..staging import SPEC, prepare, start
 

@@ -29,7 +29,7 @@ from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Waits as WaitsForTurn
 from ratchet.protocol.commit import commit, move_on
-from ratchet.protocol.follow_up_runs import AbandonedWork, AskedRevision
+from ratchet.protocol.planning.follow_up_runs import AbandonedWork, AskedRevision
 
 from ..moving import KEYS, is_exact, say
 from ..moving import SPEC as MOVING

@@ -14,7 +14,7 @@ from ratchet.operate.replays import replay
 from ratchet.operate.replays.replaced import replaced
 from ratchet.protocol.begin import begin
 from ratchet.protocol.commit import commit
-from ratchet.protocol.replays import committed_with_other_code
+from ratchet.protocol.revisions.replays import committed_with_other_code
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.proof.reference import ROWS, Made
 

@@ -6,8 +6,8 @@ import shlex
 from ratchet import Accumulate, Append, Json, Pipeline, Topic, Upsert
 from ratchet.ledger import kept, kept_copies
 from ratchet.operate.deletion.erase_records import erase_records
-from ratchet.protocol import erasures
-from ratchet.protocol.kept_horizon import copy_settings
+from ratchet.protocol.kept import erasures
+from ratchet.protocol.kept.kept_horizon import copy_settings
 from ratchet.source.kept import codec
 from ratchet.testing import Record
 from tests.ledger.retention.sandbox import AUDIT, OperatedSandbox

@@ -7,7 +7,7 @@ import pytest
 from ratchet.errors import IllegalMove
 from ratchet.ledger import kept_copies
 from ratchet.operate.attention import needing_maintenance
-from ratchet.protocol.kept_horizon import copy_settings
+from ratchet.protocol.kept.kept_horizon import copy_settings
 
 from .sandbox import ALICE, BOB, LATEST, ORDERS, TOTALS, order, spec_of
 
@@ -23,7 +23,7 @@ def test_maintenance_completes_an_interrupted_erasure(open_box):
     box = open_box(spec_of())
     box.commit([order(1, ALICE), order(2, BOB)])
     box.erase_records(customer=ALICE)
-    with patch("ratchet.protocol.erasures.complete", return_value=[]):
+    with patch("ratchet.protocol.kept.erasures.complete", return_value=[]):
         box.commit()
     assert box.pending() and is_due(box)
     box.maintain()

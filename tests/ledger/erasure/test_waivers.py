@@ -4,7 +4,7 @@ import pytest
 
 from ratchet import Condition, Json
 from ratchet.errors import Refused
-from ratchet.protocol.waivers import columns_read
+from ratchet.protocol.revisions.waivers import columns_read
 from ratchet.testing import Record
 
 from .sandbox import ALICE, BOB, LATEST, ORDERS, order, spec_of

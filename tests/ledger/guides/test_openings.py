@@ -10,7 +10,7 @@ import pytest
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.transactions import read_line
-from ratchet.protocol.time_ranges import Overlap, overlapping
+from ratchet.protocol.times.time_ranges import Overlap, overlapping
 from tests.unit.test_docs import ROOT, blocks
 
 from .example import GUIDES, blocks_of, opening

@@ -20,8 +20,8 @@ from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
+from ratchet.protocol.planning.tombstones import refresh_observation
 from ratchet.protocol.revise import revise
-from ratchet.protocol.tombstones import refresh_observation
 from ratchet.protocol.votes import cast_vote
 from ratchet.source.offsets import TopicOffsets
 

@@ -27,8 +27,8 @@ from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow_up_runs import WaitingRecords, arrived_records, waiting_records
 from ratchet.protocol.plan import previous_until
+from ratchet.protocol.planning.follow_up_runs import WaitingRecords, arrived_records, waiting_records
 from ratchet.sinks.lookup import sink_of
 from ratchet.source.topics import Ends
 from ratchet.spec.pipeline import DEAD_LETTERS

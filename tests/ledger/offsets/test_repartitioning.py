@@ -27,8 +27,8 @@ from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
-from ratchet.protocol.follow_up_runs import waiting_records
 from ratchet.protocol.plan import reached
+from ratchet.protocol.planning.follow_up_runs import waiting_records
 from ratchet.sinks.lookup import sink_of
 
 from ..dry_runs import as_dry_run

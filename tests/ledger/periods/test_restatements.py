@@ -13,9 +13,9 @@ from ratchet.operate.delivery.destinations import How, attach
 from ratchet.operate.migrate import migrate
 from ratchet.operate.periods.closing import advance
 from ratchet.operate.replays import release, replay
-from ratchet.protocol import replays
 from ratchet.protocol.commit import commit
 from ratchet.protocol.process import process_slice
+from ratchet.protocol.revisions import replays
 from ratchet.protocol.votes import take_try
 from tests.ledger.recomputing import recomputed
 from tests.ledger.running import here

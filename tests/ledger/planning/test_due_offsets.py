@@ -13,7 +13,7 @@ from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow_up_runs import waiting_records, wants_another_run
+from ratchet.protocol.planning.follow_up_runs import waiting_records, wants_another_run
 
 from ..staging import PLAIN, SPEC, Log, always_active, prepare, start
 

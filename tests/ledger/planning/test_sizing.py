@@ -9,7 +9,7 @@ from ratchet import Accumulate, Append, Json, KafkaTopic, MaxDeadLetters, Pipeli
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SinkVote
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.sizing import Capacity
+from ratchet.protocol.planning.sizing import Capacity
 from ratchet.protocol.votes import cast_vote
 
 from ..staging import Log, a_try, start, vote_of

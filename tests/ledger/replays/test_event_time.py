@@ -13,7 +13,7 @@ from ratchet.operate.dates import parse_period
 from ratchet.operate.deletion.prune import prune
 from ratchet.operate.replays import plan, time_scan
 from ratchet.protocol.compact import compact
-from ratchet.protocol.time_ranges import Overlap, overlapping
+from ratchet.protocol.times.time_ranges import Overlap, overlapping
 from ratchet.testing import Record
 
 from .test_backfills import Runs, day

@@ -9,7 +9,7 @@ import pytest
 
 from ratchet import Append, Json, Pipeline, Text, Topic, Upsert
 from ratchet.operate.dates import parse_period
-from ratchet.protocol.time_ranges import Overlap
+from ratchet.protocol.times.time_ranges import Overlap
 from ratchet.testing import Record
 from tests.ledger.running import here
 

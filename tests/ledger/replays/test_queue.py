@@ -24,8 +24,8 @@ from ratchet.protocol.begin_result import Begun, Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
-from ratchet.protocol.follow_up_runs import AskedRevision, WaitingRecords, waiting_records, wants_another_run
 from ratchet.protocol.orphans import discard_finished
+from ratchet.protocol.planning.follow_up_runs import AskedRevision, WaitingRecords, waiting_records, wants_another_run
 
 from ..staging import (
     SPEC,

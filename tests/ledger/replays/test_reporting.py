@@ -16,7 +16,7 @@ from ratchet.protocol.begin_result import Skip
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
-from ratchet.protocol.follow_up_runs import wants_another_run
+from ratchet.protocol.planning.follow_up_runs import wants_another_run
 
 from ..staging import always_active, prepare, start
 from .test_queue import ONE, ask, attempt, finish, many, waiting

@@ -10,7 +10,7 @@ from ratchet.operate.replays import release, replay
 from ratchet.operate.runs.cancellation import cancel_replays
 from ratchet.operate.runs.outcome import describe_commit, finish
 from ratchet.protocol.failures import errors_recorded
-from ratchet.protocol.follow_up_runs import asked_revision
+from ratchet.protocol.planning.follow_up_runs import asked_revision
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 from ratchet.sinks import bulk_merge

@@ -19,7 +19,7 @@ from ratchet.operate.deletion.prune import prune
 from ratchet.operate.migrate import migrate
 from ratchet.operate.roles import grant, lacking
 from ratchet.protocol.compact import compact
-from ratchet.protocol.time_ranges import Overlap, overlapping
+from ratchet.protocol.times.time_ranges import Overlap, overlapping
 from ratchet.protocol.votes import cast_vote
 from ratchet.testing import Record, Sandbox
 

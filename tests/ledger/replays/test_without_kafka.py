@@ -12,7 +12,7 @@ from ratchet.operate.replays import advice, plan, replay
 from ratchet.operate.runs import outcome
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow_up_runs import wants_another_run
+from ratchet.protocol.planning.follow_up_runs import wants_another_run
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 

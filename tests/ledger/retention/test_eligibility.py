@@ -13,7 +13,7 @@ from ratchet import Append, Json, MaxDeadLetters, Pipeline, Route, Topic
 from ratchet.errors import NotRevisable, ReplayLoss
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.runs.progress import up_to_date
-from ratchet.protocol.eligibility import Eligibility, Reason
+from ratchet.protocol.revisions.eligibility import Eligibility, Reason
 from ratchet.testing import Record, Sandbox
 
 from .sandbox import spec_of

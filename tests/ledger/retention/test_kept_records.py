@@ -23,7 +23,7 @@ from ratchet.operate.kept import copying, deletion
 from ratchet.operate.kept.due import find_due
 from ratchet.operate.runs.runner import Runner
 from ratchet.operate.snapshot.replay_window import replay_window
-from ratchet.protocol.eligibility import Reason
+from ratchet.protocol.revisions.eligibility import Reason
 from tests.ledger.test_roles import as_superuser
 
 from .sandbox import COLUMNS, ids_in, spec_of

@@ -21,8 +21,8 @@ from ratchet.operate.upkeep import clean, upkeep
 from ratchet.protocol.begin import begin
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow_up_runs import abandoned_work, wants_another_run
 from ratchet.protocol.plan import reached, taken_by
+from ratchet.protocol.planning.follow_up_runs import abandoned_work, wants_another_run
 
 from ..staging import SPEC, always_active, committed, do_slice, fail, start
 

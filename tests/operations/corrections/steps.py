@@ -16,8 +16,8 @@ from ratchet.operate.deletion.erase import Erased, erase
 from ratchet.operate.deletion.erase_records import erase_records, summarize
 from ratchet.operate.kept import deletion
 from ratchet.operate.replays import plan, release, replay
-from ratchet.protocol import erasures
 from ratchet.protocol.compact import compact
+from ratchet.protocol.kept import erasures
 from tests.proof.kept_records import maintain_kept
 from tests.proof.witness.chunks import ERASURES
 

@@ -212,7 +212,7 @@ PLANTS = [
     ),
     plant(
         "runs that follow take what came after a run was asked for",
-        "protocol/due.py",
+        "protocol/planning/due.py",
         "    return {p: due.get(str(p), 0) for p in offsets.stable}",
         "    return dict(offsets.stable)",
         layers=("ledger",),
@@ -239,7 +239,7 @@ PLANTS = [
     ),
     plant(
         "a revision that was asked for is asked for still when it is begun",
-        "protocol/replays.py",
+        "protocol/revisions/replays.py",
         "        dequeue(conn, spec.name, entry.txid)\n",
         "",
     ),
@@ -278,10 +278,10 @@ PLANTS = [
     ),
     plant(
         "plans go on by what was known before a topic joined or came back",
-        "protocol/allocate.py",
+        "protocol/planning/allocate.py",
         "    line = topics.join(conn, spec, line, offsets)\n",
         "    course = course_of(conn, line)\n    line = topics.join(conn, spec, line, offsets)\n",
-        ("protocol/allocate.py", "    course = course_of(conn, line)\n    if course", "    if course"),
+        ("protocol/planning/allocate.py", "    course = course_of(conn, line)\n    if course", "    if course"),
     ),
     plant(
         "a topic that is left gives its number away",

@@ -35,7 +35,7 @@ PLANTS = [
     ),
     bug(
         "a committer that is not revisable is replayed",
-        "protocol/eligibility.py",
+        "protocol/revisions/eligibility.py",
         "if not committer.revisable:",
         "if False:",
     ),

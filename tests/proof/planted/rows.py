@@ -127,7 +127,7 @@ PLANTS = [
     ),
     plant(
         "what has expired is revised",
-        "protocol/eligibility.py",
+        "protocol/revisions/eligibility.py",
         "elif txid in expired:",
         "elif False:",
     ),
@@ -145,7 +145,7 @@ PLANTS = [
     ),
     plant(
         "what a release has taken is not counted",
-        "protocol/applied.py",
+        "protocol/revisions/applied.py",
         "    if removed:",
         "    if False:",
     ),
@@ -166,7 +166,7 @@ PLANTS = [
     ),
     plant(
         "a replay that waits gives way to a release",
-        "protocol/replays.py",
+        "protocol/revisions/replays.py",
         "where=or_(replays.c.given_up.is_not(None), covers_existing & differs)",
         "where=or_(replays.c.given_up.is_not(None), differs)",
         layers=("ledger",),

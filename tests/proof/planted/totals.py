@@ -22,7 +22,7 @@ PLANTS = [
     ),
     bug(
         "a late release restates no period",
-        "protocol/cutoffs.py",
+        "protocol/times/cutoffs.py",
         "if not (row.revision and line.cutoff):",
         "if not (row.revision and cutoff):",
     ),

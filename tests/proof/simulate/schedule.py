@@ -26,7 +26,7 @@ from ratchet.protocol import row_limits
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.commit import Committed, Waits
-from ratchet.protocol.follow_up_runs import wants_another_run
+from ratchet.protocol.planning.follow_up_runs import wants_another_run
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.proof.simulate import backfills, keeping, kept_watch, logs, restores, sending
 from tests.proof.simulate.actors import COMMIT, FOREVER, Actor, End, Killed, Troupe

@@ -14,7 +14,7 @@ from ratchet.ledger.fence import hold_try
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import events, slices
 from ratchet.ledger.work import SinkVote, SliceToken, SliceWork, Vote
-from ratchet.protocol import event_times
+from ratchet.protocol.times import event_times
 from ratchet.protocol.votes import cast_vote
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.lookup import sink_of

@@ -14,9 +14,9 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import clause
 from ratchet.operate.deletion.record_search import Search
-from ratchet.protocol import erasures
-from ratchet.protocol.eligibility import Eligibility, Reason
-from ratchet.protocol.kept_horizon import first_to_copy
+from ratchet.protocol.kept import erasures
+from ratchet.protocol.kept.kept_horizon import first_to_copy
+from ratchet.protocol.revisions.eligibility import Eligibility, Reason
 from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
 

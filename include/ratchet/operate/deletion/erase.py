@@ -23,9 +23,10 @@ from ratchet.operate.deletion.record_conditions import Conditions
 from ratchet.operate.deletion.remaining_copies import RemainingCopy, direct_removal, remaining_copies
 from ratchet.operate.migration.removed_sinks import removed_sinks
 from ratchet.operate.naming import TOPIC, resolve_partition
-from ratchet.protocol import remaining_rows, replays
-from ratchet.protocol.applied import voted
-from ratchet.protocol.erasures import pending
+from ratchet.protocol.kept import remaining_rows
+from ratchet.protocol.kept.erasures import pending
+from ratchet.protocol.revisions import replays
+from ratchet.protocol.revisions.applied import voted
 from ratchet.sinks import erasures
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.keyed import Keyed

@@ -19,8 +19,8 @@ from ratchet.operate.deletion.erase import Erased, check_published, record
 from ratchet.operate.delivery.destinations import known_destination
 from ratchet.operate.verification.direct import direct_layout
 from ratchet.operate.verification.reading import reading, scan, source_lookup
-from ratchet.protocol.applied import newest_applied, voted_of
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
+from ratchet.protocol.revisions.applied import newest_applied, voted_of
 from ratchet.sinks import erasures
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.lookup import sinks_of

@@ -35,11 +35,13 @@ from ratchet.operate.deletion.shortfalls import Shortfalls
 from ratchet.operate.deletion.sink_check import Findings, SinkCheck, count_rows
 from ratchet.operate.replays.advice import lookup_warning
 from ratchet.operate.snapshot.versions import summaries
-from ratchet.protocol import erasures, orphans, remaining_rows, replays
-from ratchet.protocol.eligibility import Reason
+from ratchet.protocol import orphans
 from ratchet.protocol.gate_kinds import Condition
-from ratchet.protocol.kept_horizon import first_to_copy
+from ratchet.protocol.kept import erasures, remaining_rows
+from ratchet.protocol.kept.kept_horizon import first_to_copy
 from ratchet.protocol.offsets.generations import source_of
+from ratchet.protocol.revisions import replays
+from ratchet.protocol.revisions.eligibility import Reason
 from ratchet.sinks.schema import validation
 from ratchet.sinks.upsert import Upsert
 from ratchet.source.kept import writer

@@ -15,9 +15,9 @@ from ratchet.ledger import destination_gaps, record_erasures, steps
 from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Line
 from ratchet.operate.deletion.remaining_copies import RemainingCopy, kept_records_name
-from ratchet.protocol import offline
-from ratchet.protocol.applied import last_committed, voted_of
-from ratchet.protocol.eligibility import Eligibility
+from ratchet.protocol.kept import offline
+from ratchet.protocol.revisions.applied import last_committed, voted_of
+from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.sinks import catalog, erasures, exchanged
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.keyed import Keyed

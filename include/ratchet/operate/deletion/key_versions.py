@@ -14,8 +14,8 @@ from ratchet.ledger import record_erasures
 from ratchet.ledger.requests import among
 from ratchet.operate.deletion.record_keys import TextRows, Versioned, version_columns
 from ratchet.operate.deletion.record_search import Location
-from ratchet.protocol.applied import voted_of
-from ratchet.protocol.remaining_rows import LOCATION, Query, at_locations
+from ratchet.protocol.kept.remaining_rows import LOCATION, Query, at_locations
+from ratchet.protocol.revisions.applied import voted_of
 from ratchet.sinks.keys import same_keys
 from ratchet.sinks.planning import lookup, opaque
 from ratchet.sinks.types import DELETED

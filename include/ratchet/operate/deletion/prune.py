@@ -53,9 +53,10 @@ from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows
 from ratchet.ledger.work import Run, counted
 from ratchet.operate.attention import is_compacted
 from ratchet.operate.roles import check_owner
-from ratchet.protocol import claims, time_ranges
+from ratchet.protocol import claims
 from ratchet.protocol.compact import old_until
-from ratchet.protocol.kept_horizon import unheld_until
+from ratchet.protocol.kept.kept_horizon import unheld_until
+from ratchet.protocol.times import time_ranges
 from ratchet.sinks import retention
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline

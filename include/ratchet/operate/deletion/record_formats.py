@@ -20,8 +20,8 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
 from ratchet.operate.deletion.record_conditions import Conditions
 from ratchet.operate.deletion.record_matcher import Reading
-from ratchet.protocol import code_versions
-from ratchet.protocol.applied import are_applied
+from ratchet.protocol.revisions.applied import are_applied
+from ratchet.protocol.versions import code_versions
 from ratchet.spec.columns import FieldPath
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic

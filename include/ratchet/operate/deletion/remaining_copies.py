@@ -14,7 +14,7 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import SCHEMA, chunks, events
 from ratchet.operate.migration.removed_sinks import RemovedSink, removed_sinks
 from ratchet.protocol.committers import DETAIL
-from ratchet.protocol.kept_horizon import first_kept
+from ratchet.protocol.kept.kept_horizon import first_kept
 from ratchet.sinks import retention
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.lookup import all_sinks_of

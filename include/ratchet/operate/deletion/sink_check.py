@@ -22,8 +22,8 @@ from ratchet.operate.deletion.record_keys import Versioned
 from ratchet.operate.deletion.record_search import Location, Search
 from ratchet.operate.snapshot.versions import summaries
 from ratchet.protocol import sink_gaps
-from ratchet.protocol.applied import voted_of
-from ratchet.protocol.remaining_rows import LOCATION, at_locations, existing
+from ratchet.protocol.kept.remaining_rows import LOCATION, at_locations, existing
+from ratchet.protocol.revisions.applied import voted_of
 from ratchet.sinks import comparison
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.keyed import Keyed

@@ -16,9 +16,9 @@ from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.work import counted
 from ratchet.operate.delivery.direct_sinks import transactions_named
 from ratchet.operate.delivery.kinds import kind_of
-from ratchet.protocol.applied import voted
 from ratchet.protocol.delivery.rows import all_rows
 from ratchet.protocol.ownership import is_known
+from ratchet.protocol.revisions.applied import voted
 from ratchet.sinks import retention
 from ratchet.sinks.port import Sink
 

@@ -15,9 +15,9 @@ from ratchet.ledger.schema import pipelines
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.delivery.abandoned_commits import retired_with_commits
-from ratchet.protocol.applied import newest_whole
-from ratchet.protocol.eligibility import SURPLUS
 from ratchet.protocol.pause import DETACHED
+from ratchet.protocol.revisions.applied import newest_whole
+from ratchet.protocol.revisions.eligibility import SURPLUS
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import command_for
 

@@ -16,9 +16,9 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.work import counted
 from ratchet.operate.delivery import direct_sinks
 from ratchet.operate.delivery.direct_sinks import transactions_named
-from ratchet.protocol import offline
 from ratchet.protocol.delivery.deliver import find_declaration
-from ratchet.protocol.eligibility import Eligibility
+from ratchet.protocol.kept import offline
+from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import command_for
 

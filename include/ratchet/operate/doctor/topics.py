@@ -17,11 +17,11 @@ from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, 
 from ratchet.operate.doctor.takeover import moved_groups
 from ratchet.operate.migration.takeover_overlap import overlaps
 from ratchet.operate.snapshot.lag import lags, topics_to_query
-from ratchet.protocol import tombstones
 from ratchet.protocol.offsets import route_rules, saved_starts, topics
 from ratchet.protocol.offsets.generations import lineages
 from ratchet.protocol.offsets.start import read_start
 from ratchet.protocol.plan import check_readable, course_of
+from ratchet.protocol.planning import tombstones
 from ratchet.source.kafka import Kafka
 from ratchet.source.offsets import KnownLogs
 from ratchet.source.topics import Topics

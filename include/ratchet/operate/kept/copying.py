@@ -35,9 +35,9 @@ from ratchet.ledger.transactions import lock_pipeline, lock_rows_of, read_line
 from ratchet.ledger.work import OffsetRange, counted
 from ratchet.operate.replays import schemas
 from ratchet.operate.replays.retained import Generation, Input, load_inputs
-from ratchet.protocol.eligibility import Eligibility, Reason
-from ratchet.protocol.kept_horizon import copy_progress, first_to_copy
-from ratchet.protocol.offline import has_manifest
+from ratchet.protocol.kept.kept_horizon import copy_progress, first_to_copy
+from ratchet.protocol.kept.offline import has_manifest
+from ratchet.protocol.revisions.eligibility import Eligibility, Reason
 from ratchet.source.kafka import Kafka
 from ratchet.source.kept import writer
 from ratchet.spec.pipeline import Pipeline

@@ -19,7 +19,7 @@ from ratchet.ledger.work import counted
 from ratchet.operate.deletion.prune import Pruned
 from ratchet.operate.roles import check_owner
 from ratchet.operate.verification.kept import examine
-from ratchet.protocol.kept_horizon import expired_until, first_kept
+from ratchet.protocol.kept.kept_horizon import expired_until, first_kept
 from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans

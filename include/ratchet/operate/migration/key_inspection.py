@@ -15,8 +15,8 @@ from ratchet.ledger.schema import pipelines, ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import OffsetRange
-from ratchet.protocol import key_exemptions
-from ratchet.protocol.key_exemptions import STRICT_DECODER, Exemption
+from ratchet.protocol.versions import key_exemptions
+from ratchet.protocol.versions.key_exemptions import STRICT_DECODER, Exemption
 from ratchet.source.kafka import Kafka
 from ratchet.source.offsets import KnownLogs
 from ratchet.spec.key_rule import checked_sources, declared_fields, digest

@@ -21,9 +21,9 @@ from ratchet.operate.mirrors.difference import DifferenceCause, SourceDifference
 from ratchet.operate.mirrors.mirror import Mirror
 from ratchet.operate.mirrors.rejected import rejected_events
 from ratchet.protocol import mirrors
-from ratchet.protocol.eligibility import Offsets
 from ratchet.protocol.failures import first_line
 from ratchet.protocol.offsets import route_rules
+from ratchet.protocol.revisions.eligibility import Offsets
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.sightings import Kind, Point, Sightings, Sign, add
 

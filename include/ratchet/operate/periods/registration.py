@@ -11,7 +11,7 @@ from ratchet.errors import NotMigrated
 from ratchet.ledger import periods, schema
 from ratchet.ledger.transactions import lock_pipeline
 from ratchet.ledger.work import utc
-from ratchet.protocol.cutoffs import removal_advice
+from ratchet.protocol.times.cutoffs import removal_advice
 from ratchet.sinks.tables import Made
 from ratchet.spec.pipeline import Pipeline
 

@@ -13,7 +13,7 @@ from ratchet.ledger.transactions import read_line
 from ratchet.operate.snapshot.staleness import stale_commands, staleness
 from ratchet.operate.snapshot.versions import batches
 from ratchet.protocol import sink_gaps
-from ratchet.protocol.eligibility import Eligibility, Offsets, Reason
+from ratchet.protocol.revisions.eligibility import Eligibility, Offsets, Reason
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import command_for
 from ratchet.values.spans import spans

@@ -24,10 +24,11 @@ from ratchet.ledger.transactions import newest_revision, read_line
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.operate.replays import replay
 from ratchet.operate.replays.candidates import Candidates
-from ratchet.protocol import code_versions, row_limits, sink_gaps
-from ratchet.protocol.applied import newest_applied, newest_whole, voted_of
-from ratchet.protocol.eligibility import Eligibility
+from ratchet.protocol import row_limits, sink_gaps
 from ratchet.protocol.failures import first_line
+from ratchet.protocol.revisions.applied import newest_applied, newest_whole, voted_of
+from ratchet.protocol.revisions.eligibility import Eligibility
+from ratchet.protocol.versions import code_versions
 from ratchet.protocol.votes import work_of
 from ratchet.sinks import comparison
 from ratchet.sinks.comparison import SinkDifference

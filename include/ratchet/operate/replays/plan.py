@@ -24,10 +24,12 @@ from ratchet.operate.replays.impact import Impact
 from ratchet.operate.replays.replay import Asked
 from ratchet.operate.snapshot.staleness import stale_transactions
 from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries
-from ratchet.protocol import offline, replays, sink_gaps
-from ratchet.protocol.applied import voted
-from ratchet.protocol.eligibility import Eligibility, Offsets, Reason, retention_advice
-from ratchet.protocol.time_ranges import Overlap, has_range, in_flight, overlapping
+from ratchet.protocol import sink_gaps
+from ratchet.protocol.kept import offline
+from ratchet.protocol.revisions import replays
+from ratchet.protocol.revisions.applied import voted
+from ratchet.protocol.revisions.eligibility import Eligibility, Offsets, Reason, retention_advice
+from ratchet.protocol.times.time_ranges import Overlap, has_range, in_flight, overlapping
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans

@@ -20,7 +20,7 @@ from ratchet.operate.replays.candidates import Candidates
 from ratchet.operate.replays.diff import DISTURBED, Difference, Reprocessor, RowConsumer, differences, lines_of
 from ratchet.operate.replays.impact import Impact
 from ratchet.protocol.failures import first_line
-from ratchet.protocol.kept_horizon import merged_until
+from ratchet.protocol.kept.kept_horizon import merged_until
 from ratchet.sinks.dates import DateColumn
 from ratchet.sinks.impact import SinkImpact
 from ratchet.spec.pipeline import Pipeline

@@ -14,8 +14,8 @@ from ratchet.ledger.work import clause
 from ratchet.operate.runs.progress import up_to_date
 from ratchet.operate.snapshot.status import Status, statuses
 from ratchet.operate.snapshot.words import describe_destination, maintenance_warning
-from ratchet.protocol import replays
 from ratchet.protocol.halt_report import why_refused
+from ratchet.protocol.revisions import replays
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 

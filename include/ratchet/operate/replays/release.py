@@ -14,8 +14,10 @@ from ratchet.ledger.cutoff import LATE
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import SliceWork, counted
-from ratchet.protocol import code_versions, replays, row_limits
-from ratchet.protocol.eligibility import Eligibility
+from ratchet.protocol import row_limits
+from ratchet.protocol.revisions import replays
+from ratchet.protocol.revisions.eligibility import Eligibility
+from ratchet.protocol.versions import code_versions
 from ratchet.protocol.votes import work_of
 from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline

@@ -14,7 +14,7 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
 from ratchet.operate.snapshot.versions import summaries
-from ratchet.protocol.repair import is_repair
+from ratchet.protocol.revisions.repair import is_repair
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 

@@ -21,8 +21,10 @@ from ratchet.ledger.work import counted
 from ratchet.operate.snapshot.given_up import DISMISS, is_dismissed, is_given_up
 from ratchet.operate.snapshot.staleness import running_now
 from ratchet.operate.snapshot.versions import batches, summaries
-from ratchet.protocol import claims, fills, offline, replays
-from ratchet.protocol.eligibility import Eligibility, Offsets
+from ratchet.protocol import claims
+from ratchet.protocol.kept import offline
+from ratchet.protocol.revisions import fills, replays
+from ratchet.protocol.revisions.eligibility import Eligibility, Offsets
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 

@@ -25,8 +25,9 @@ from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.replays.retained import Generation, Input, load_inputs
 from ratchet.operate.replays.schemas import endpoints_for
-from ratchet.protocol import event_times, offline
-from ratchet.protocol.time_ranges import has_range
+from ratchet.protocol.kept import offline
+from ratchet.protocol.times import event_times
+from ratchet.protocol.times.time_ranges import has_range
 from ratchet.source.kafka import Kafka
 from ratchet.source.letters import Letters
 from ratchet.source.range_times import Owners, Times, coalesce

@@ -10,7 +10,7 @@ from ratchet.ledger.transactions import lock_pipeline
 from ratchet.ledger.work import Run
 from ratchet.operate.replays.replay import STEP
 from ratchet.operate.snapshot.versions import batches
-from ratchet.protocol import replays
+from ratchet.protocol.revisions import replays
 
 
 def cancel_replays(ledger: Ledger, run: Run) -> list[int]:

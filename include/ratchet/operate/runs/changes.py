@@ -17,11 +17,11 @@ from ratchet.ledger.work import counted
 from ratchet.operate.effects import combined_changes
 from ratchet.operate.runs.change_text import describe_changes
 from ratchet.operate.snapshot.versions import time_ranges_of
-from ratchet.protocol.applied import voted
-from ratchet.protocol.code_versions import same_code
-from ratchet.protocol.repair import is_repair
-from ratchet.protocol.resends import describe_unsent
+from ratchet.protocol.revisions.applied import voted
+from ratchet.protocol.revisions.repair import is_repair
+from ratchet.protocol.revisions.resends import describe_unsent
 from ratchet.protocol.sink_gaps import describe_skipped
+from ratchet.protocol.versions.code_versions import same_code
 from ratchet.sinks.first import First
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline

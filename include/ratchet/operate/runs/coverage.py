@@ -11,8 +11,8 @@ from sqlalchemy import Connection
 from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Line
 from ratchet.operate.runs.progress import progress_of, up_to_date
-from ratchet.protocol.eligibility import Eligibility
-from ratchet.protocol.time_ranges import Overlap, overlapping
+from ratchet.protocol.revisions.eligibility import Eligibility
+from ratchet.protocol.times.time_ranges import Overlap, overlapping
 from ratchet.spec.pipeline import Pipeline
 
 

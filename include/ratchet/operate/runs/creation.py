@@ -20,10 +20,13 @@ from ratchet.ledger.work import Claim, Run
 from ratchet.operate.replays.replay import STEP
 from ratchet.operate.runs.problems import why_unknown
 from ratchet.operate.runs.progress import up_to_date
-from ratchet.protocol import backlog, claims, code_versions, fills, replays
-from ratchet.protocol.allocate import note_planned
-from ratchet.protocol.eligibility import Eligibility
-from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping
+from ratchet.protocol import claims
+from ratchet.protocol.planning import backlog
+from ratchet.protocol.planning.allocate import note_planned
+from ratchet.protocol.revisions import fills, replays
+from ratchet.protocol.revisions.eligibility import Eligibility
+from ratchet.protocol.times.time_ranges import Overlap, in_flight, overlapping
+from ratchet.protocol.versions import code_versions
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 

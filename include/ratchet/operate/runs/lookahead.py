@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from sqlalchemy import Connection
 
 from ratchet.ledger.transactions import read_line
-from ratchet.protocol import fills
 from ratchet.protocol.begin_result import Begun
-from ratchet.protocol.replays import LARGE_RECORDS
+from ratchet.protocol.revisions import fills
+from ratchet.protocol.revisions.replays import LARGE_RECORDS
 from ratchet.spec.pipeline import Pipeline
 
 

@@ -34,9 +34,9 @@ from ratchet.operate.runs.problems import problems
 from ratchet.operate.runs.retries import describe_retry
 from ratchet.operate.snapshot import gaps
 from ratchet.protocol import claims
-from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import coded, last_code, last_error
-from ratchet.protocol.time_ranges import has_range
+from ratchet.protocol.revisions.eligibility import Eligibility
+from ratchet.protocol.times.time_ranges import has_range
 from ratchet.sinks.row_changes import RowChanges
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans

@@ -17,10 +17,10 @@ from ratchet.ledger.work import clause
 from ratchet.operate.runs.coverage import Coverage, Status
 from ratchet.operate.runs.progress import why_stopped
 from ratchet.operate.runs.retries import describe_retry
-from ratchet.protocol import replays
-from ratchet.protocol.applied import newest_whole
-from ratchet.protocol.eligibility import Eligibility, lasting_cause
 from ratchet.protocol.halt_report import command_for
+from ratchet.protocol.revisions import replays
+from ratchet.protocol.revisions.applied import newest_whole
+from ratchet.protocol.revisions.eligibility import Eligibility, lasting_cause
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 

@@ -14,9 +14,10 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.operate.snapshot.versions import summaries
-from ratchet.protocol import code_versions, replays
 from ratchet.protocol.halt_report import why_halted
 from ratchet.protocol.pause import why_paused
+from ratchet.protocol.revisions import replays
+from ratchet.protocol.versions import code_versions
 from ratchet.spec.pipeline import Pipeline
 
 

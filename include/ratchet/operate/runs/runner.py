@@ -27,15 +27,18 @@ from ratchet.logs import get_logger
 from ratchet.operate.runs import creation, unloaded
 from ratchet.operate.runs.lookahead import Lookahead, is_safe
 from ratchet.operate.runs.progress import progress_of
-from ratchet.protocol import backlog, claims, offline, replays
+from ratchet.protocol import claims
 from ratchet.protocol.begin import KafkaOffsets, begin
 from ratchet.protocol.begin_result import Begun, Skip, Skipped
 from ratchet.protocol.claims import IsActive
 from ratchet.protocol.commit import Committed, commit, move_on
 from ratchet.protocol.delivery.deliver import Open
+from ratchet.protocol.kept import offline
 from ratchet.protocol.plan import MOST_OFFSETS, end_of_interval
+from ratchet.protocol.planning import backlog
+from ratchet.protocol.planning.sizing import RecordSize
+from ratchet.protocol.revisions import replays
 from ratchet.protocol.row_limits import ConnectionOf
-from ratchet.protocol.sizing import RecordSize
 from ratchet.sinks import summaries
 from ratchet.sinks.schema import validation
 from ratchet.source.offsets import KnownLogs

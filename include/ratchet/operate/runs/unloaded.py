@@ -20,12 +20,14 @@ from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_in, read_line
 from ratchet.ledger.work import clause
-from ratchet.protocol import halts, offline, tombstones
-from ratchet.protocol.due import KafkaOffsets
+from ratchet.protocol import halts
 from ratchet.protocol.halt_report import why_halted
+from ratchet.protocol.kept import offline
 from ratchet.protocol.offsets import topics
 from ratchet.protocol.plan import check_readable, course_of, read_ranges
-from ratchet.protocol.time_ranges import overlapping
+from ratchet.protocol.planning import tombstones
+from ratchet.protocol.planning.due import KafkaOffsets
+from ratchet.protocol.times.time_ranges import overlapping
 from ratchet.source.offsets import TopicOffsets
 from ratchet.source.visibility import VisibleLogs
 from ratchet.spec.pipeline import Pipeline

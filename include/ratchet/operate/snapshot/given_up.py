@@ -12,7 +12,7 @@ from sqlalchemy import ColumnElement, and_, func, select
 from ratchet.errors import ReplayLoss, SpecError
 from ratchet.ledger.schema import events, replays, transactions
 from ratchet.ledger.transactions import is_newest, is_unfinished
-from ratchet.protocol.eligibility import Eligibility, Reason, lasting_cause
+from ratchet.protocol.revisions.eligibility import Eligibility, Reason, lasting_cause
 
 DISMISS = "dismiss"
 """The history event with which an operator accepts that a revision was given up."""

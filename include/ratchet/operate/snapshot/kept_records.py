@@ -14,7 +14,7 @@ from ratchet.ledger.kept import Totals
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import DELTA_SCHEMA
 from ratchet.ledger.work import counted
-from ratchet.protocol import kept_horizon
+from ratchet.protocol.kept import kept_horizon
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline

@@ -15,7 +15,7 @@ from ratchet.operate.attention import is_compacted
 from ratchet.operate.snapshot import kept_records
 from ratchet.operate.snapshot.kept_records import KeptRecords, Ranges, name_ranges
 from ratchet.operate.snapshot.versions import TimeRange, batches, describe_times, time_ranges_of
-from ratchet.protocol.eligibility import Eligibility, Offsets, Reason
+from ratchet.protocol.revisions.eligibility import Eligibility, Offsets, Reason
 from ratchet.sinks import erasures
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec import durations

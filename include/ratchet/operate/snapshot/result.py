@@ -8,7 +8,7 @@ from typing import Any
 
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.states import State
-from ratchet.protocol.repair import is_repair
+from ratchet.protocol.revisions.repair import is_repair
 from ratchet.spec.pipeline import DEAD_LETTERS
 
 

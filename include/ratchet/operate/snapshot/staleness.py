@@ -12,8 +12,10 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.snapshot.given_up import is_dismissed, is_given_up
 from ratchet.operate.snapshot.versions import TimeRange, batches, describe_times, summaries
-from ratchet.protocol import code_versions, replays, sink_gaps
-from ratchet.protocol.eligibility import Eligibility, Offsets, Reason
+from ratchet.protocol import sink_gaps
+from ratchet.protocol.revisions import replays
+from ratchet.protocol.revisions.eligibility import Eligibility, Offsets, Reason
+from ratchet.protocol.versions import code_versions
 from ratchet.spec.pipeline import Pipeline
 
 LIMIT = 10_000

@@ -31,12 +31,14 @@ from ratchet.operate.snapshot.replay_window import ReplayWindow
 from ratchet.operate.snapshot.run_rate import ExcessiveRuns, Rate
 from ratchet.operate.snapshot.staleness import Staleness
 from ratchet.operate.snapshot.versions import Summary
-from ratchet.protocol import erasures, replays, sink_gaps
+from ratchet.protocol import sink_gaps
 from ratchet.protocol.committers import DETAIL, Call
-from ratchet.protocol.erasures import Pending
 from ratchet.protocol.halt_report import WayOut, refusal_ways_out
+from ratchet.protocol.kept import erasures
+from ratchet.protocol.kept.erasures import Pending
 from ratchet.protocol.offsets.generations import ends_of
 from ratchet.protocol.plan import Course
+from ratchet.protocol.revisions import replays
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.values.drift import Drift
 

@@ -15,7 +15,8 @@ from ratchet.ledger.schema import event_ranges, time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_repair_row, read_line
 from ratchet.ledger.work import counted
-from ratchet.protocol import code_versions, sink_gaps
+from ratchet.protocol import sink_gaps
+from ratchet.protocol.versions import code_versions
 from ratchet.spec.event_time import EventColumn
 from ratchet.spec.pipeline import Pipeline
 

@@ -11,9 +11,9 @@ from ratchet.operate.snapshot.status import Reached, Standing, Status, Waits
 from ratchet.operate.snapshot.timeline import Bar
 from ratchet.operate.snapshot.transaction import Revision
 from ratchet.operate.snapshot.versions import describe_summary
-from ratchet.protocol.eligibility import lasting_cause
 from ratchet.protocol.halt_report import why_halted, why_refused
 from ratchet.protocol.pause import pause_position, why_paused
+from ratchet.protocol.revisions.eligibility import lasting_cause
 from ratchet.protocol.turns import describe_wait
 from ratchet.spec.quoting import command_for
 from ratchet.values.spans import spans

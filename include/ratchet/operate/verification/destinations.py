@@ -19,8 +19,8 @@ from ratchet.operate.verification.allowance import Allowance, allowance_of
 from ratchet.operate.verification.contents import Contents
 from ratchet.operate.verification.pinning import NotComparable, Pinned, pin
 from ratchet.operate.verification.reading import changed_after, foreign_rows, reading
-from ratchet.protocol.applied import voted
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
+from ratchet.protocol.revisions.applied import voted
 from ratchet.sinks import retention
 from ratchet.sinks.port import Check
 from ratchet.sinks.stored_sums import Sums

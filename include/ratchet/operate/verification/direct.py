@@ -18,9 +18,9 @@ from ratchet.ledger.work import counted
 from ratchet.operate.delivery.direct_sinks import transactions_named
 from ratchet.operate.verification.losses import remainders
 from ratchet.operate.verification.reading import UNREADABLE, changed_after, foreign_rows, reading, scan, source_lookup
-from ratchet.protocol.applied import voted
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.protocol.delivery.rows import to_publish
+from ratchet.protocol.revisions.applied import voted
 from ratchet.sinks import erasures
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.port import Check, Sink, Voted

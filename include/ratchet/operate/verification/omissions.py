@@ -9,8 +9,8 @@ from sqlalchemy import Connection, func, select
 from ratchet.ledger import steps
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
-from ratchet.protocol.applied import are_applied
 from ratchet.protocol.mirrors import mirrors_of
+from ratchet.protocol.revisions.applied import are_applied
 from ratchet.sinks import retention
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline

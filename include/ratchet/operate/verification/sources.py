@@ -6,7 +6,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.operate.mirrors.difference import DifferenceCause
 from ratchet.operate.mirrors.report import SECONDS, source_differences
 from ratchet.protocol import mirrors
-from ratchet.protocol.eligibility import Offsets
+from ratchet.protocol.revisions.eligibility import Offsets
 from ratchet.sinks.port import Check
 from ratchet.spec.pipeline import Pipeline
 

@@ -21,9 +21,9 @@ from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import counted
-from ratchet.protocol.applied import voted_of
 from ratchet.protocol.halt_report import command_for
-from ratchet.protocol.resends import needs_all_keys
+from ratchet.protocol.revisions.applied import voted_of
+from ratchet.protocol.revisions.resends import needs_all_keys
 from ratchet.protocol.votes import SinkVote, Voted, read_votes, rows_of, vote_from_json
 from ratchet.sinks import catalog, delta, erasures
 from ratchet.sinks.port import Sink

@@ -18,9 +18,10 @@ from ratchet.ledger.schema import replays, requests, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run
-from ratchet.protocol import fills, offline
-from ratchet.protocol.retained_offsets import RetainedOffsets
+from ratchet.protocol.kept import offline
 from ratchet.protocol.revise import release, revise
+from ratchet.protocol.revisions import fills
+from ratchet.protocol.revisions.retained_offsets import RetainedOffsets
 from ratchet.spec.pipeline import Pipeline
 
 ASKED = "replay"

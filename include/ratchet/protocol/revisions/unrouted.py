@@ -12,9 +12,9 @@ from ratchet.ledger.baseline import Routes, route_of
 from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import slices, transactions
-from ratchet.protocol import code_versions
-from ratchet.protocol.applied import are_applied
 from ratchet.protocol.plan import read_ranges
+from ratchet.protocol.revisions.applied import are_applied
+from ratchet.protocol.versions import code_versions
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
 

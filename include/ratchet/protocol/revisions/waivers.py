@@ -14,9 +14,9 @@ from ratchet.ledger import record_erasures
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
-from ratchet.protocol.applied import are_applied, newest_whole
-from ratchet.protocol.code_versions import same_code
 from ratchet.protocol.gate_kinds import Answer, Condition, MaxChange, MaxDeadLetters, Prepared
+from ratchet.protocol.revisions.applied import are_applied, newest_whole
+from ratchet.protocol.versions.code_versions import same_code
 from ratchet.sinks import delta, fingerprints
 from ratchet.spec.columns import Column
 from ratchet.spec.parts import DeclaredGate

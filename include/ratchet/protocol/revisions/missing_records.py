@@ -11,7 +11,7 @@ from ratchet.ledger import topic_rows
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import losses, ranges, topics
 from ratchet.ledger.topics import LineTopic, of_line
-from ratchet.protocol import offline
+from ratchet.protocol.kept import offline
 from ratchet.protocol.offsets import generations
 from ratchet.protocol.offsets.start import FIRST
 from ratchet.source.offsets import TopicOffsets

@@ -14,12 +14,15 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_unfinished, read_line
 from ratchet.ledger.work import counted, name_of
-from ratchet.protocol import due, halts, offline, replays
-from ratchet.protocol.backlog import is_cut, reserved
+from ratchet.protocol import halts
 from ratchet.protocol.begin import KafkaOffsets
 from ratchet.protocol.claims import IsActive, abandoned, unclaimed
+from ratchet.protocol.kept import offline
 from ratchet.protocol.offsets import topics
 from ratchet.protocol.plan import Course, backlog, course_of
+from ratchet.protocol.planning import due
+from ratchet.protocol.planning.backlog import is_cut, reserved
+from ratchet.protocol.revisions import replays
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 

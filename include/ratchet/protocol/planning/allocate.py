@@ -14,18 +14,19 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import next_txid
 from ratchet.ledger.work import Claim, Run, counted, utc
-from ratchet.protocol import backlog, claims, due, halts, tombstones
+from ratchet.protocol import claims, halts
 from ratchet.protocol.begin_result import Begun, Skip, Skipped, build_result
-from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.halt_report import why_halted
 from ratchet.protocol.offsets import generations, route_rules, topics
 from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.offsets.generations import Known
 from ratchet.protocol.pause import why_paused
 from ratchet.protocol.plan import anchor, check_readable, course_of, cut, plan, store, store_cut, taken_by
-from ratchet.protocol.retained_offsets import RetainedOffsets
-from ratchet.protocol.sizing import Capacity
-from ratchet.protocol.tombstones import Observation
+from ratchet.protocol.planning import backlog, due, tombstones
+from ratchet.protocol.planning.sizing import Capacity
+from ratchet.protocol.planning.tombstones import Observation
+from ratchet.protocol.revisions.eligibility import Eligibility
+from ratchet.protocol.revisions.retained_offsets import RetainedOffsets
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from ratchet.ledger.work import counted
-from ratchet.protocol.fair_queue import Turn
+from ratchet.protocol.planning.fair_queue import Turn
 from ratchet.spec.subscription import Subscription
 
 Ends = Mapping[tuple[str, int], int]

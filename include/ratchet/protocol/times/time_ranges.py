@@ -14,8 +14,8 @@ from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Line, Prune, Transaction
 from ratchet.ledger.schema import event_ranges, prunes, slices, time_ranges, transactions
 from ratchet.ledger.states import State
-from ratchet.protocol import event_times
-from ratchet.protocol.time_fields import TimeFields
+from ratchet.protocol.times import event_times
+from ratchet.protocol.times.time_fields import TimeFields
 from ratchet.spec.event_time import EventColumn
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans

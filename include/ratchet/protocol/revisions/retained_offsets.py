@@ -12,10 +12,10 @@ from ratchet.errors import CompactedTopic, NotGranted, NotRevisable, RatchetErro
 from ratchet.ledger.rows import Line
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import clause
-from ratchet.protocol.due import KafkaOffsets
-from ratchet.protocol.missing_records import needed_topics
 from ratchet.protocol.offsets import generations
 from ratchet.protocol.plan import previous_until
+from ratchet.protocol.planning.due import KafkaOffsets
+from ratchet.protocol.revisions.missing_records import needed_topics
 from ratchet.source.offsets import TopicOffsets
 from ratchet.source.visibility import VisibleLogs
 from ratchet.spec.pipeline import Pipeline

@@ -17,8 +17,8 @@ from ratchet.ledger import steps
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import events, transactions
 from ratchet.ledger.work import counted
-from ratchet.protocol.applied import are_applied, voted_of
 from ratchet.protocol.fold import Failed
+from ratchet.protocol.revisions.applied import are_applied, voted_of
 from ratchet.protocol.votes import read_votes
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.lookup import sinks_of

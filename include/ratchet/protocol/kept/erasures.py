@@ -15,7 +15,8 @@ from ratchet.ledger.record_erasures import NO_TRANSACTION, Entry
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.transactions import lock_pipeline, lock_rows, read_line
 from ratchet.ledger.work import counted
-from ratchet.protocol import remaining_rows, replays
+from ratchet.protocol.kept import remaining_rows
+from ratchet.protocol.revisions import replays
 from ratchet.sinks import erasures, exchanged
 from ratchet.sinks.lookup import totals_of
 from ratchet.sinks.schema import validation

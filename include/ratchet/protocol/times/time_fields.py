@@ -12,7 +12,7 @@ from ratchet.ledger import topic_rows
 from ratchet.ledger.baseline import Commit
 from ratchet.ledger.requests import among
 from ratchet.ledger.schema import code_versions, ranges, topics, transactions
-from ratchet.protocol.event_times import are_results
+from ratchet.protocol.times.event_times import are_results
 from ratchet.spec.locations import locations_of, options_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Location, Topic

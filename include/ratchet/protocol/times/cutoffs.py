@@ -14,7 +14,8 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_repair_row
-from ratchet.protocol import event_times, sink_gaps
+from ratchet.protocol import sink_gaps
+from ratchet.protocol.times import event_times
 from ratchet.sinks.first import First
 from ratchet.sinks.port import Delta, Sink, Taken, Touched
 from ratchet.spec.periods import PERIODS_DAG

@@ -16,15 +16,18 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import events, ranges, slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished, read_transaction
-from ratchet.protocol import fills, missing_records, offline, repair, sink_gaps, tombstones
-from ratchet.protocol.applied import are_applied, newest_whole
-from ratchet.protocol.kept_horizon import merged_until
+from ratchet.protocol import sink_gaps
+from ratchet.protocol.kept import offline
+from ratchet.protocol.kept.kept_horizon import merged_until
 from ratchet.protocol.offsets import sink_starts
 from ratchet.protocol.offsets.topics import first_txids
 from ratchet.protocol.plan import cut_of, read_ranges
+from ratchet.protocol.planning import tombstones
 from ratchet.protocol.prepare import COMPACTED_AWAY
-from ratchet.protocol.retained_offsets import RetainedOffsets
-from ratchet.protocol.unrouted import unrouted_rows
+from ratchet.protocol.revisions import fills, missing_records, repair
+from ratchet.protocol.revisions.applied import are_applied, newest_whole
+from ratchet.protocol.revisions.retained_offsets import RetainedOffsets
+from ratchet.protocol.revisions.unrouted import unrouted_rows
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sinks_of
 from ratchet.source.offsets import TopicOffsets

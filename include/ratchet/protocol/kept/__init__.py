@@ -1,0 +1,1 @@
+"""Kept records in the commit protocol, with their expiry and erasure."""

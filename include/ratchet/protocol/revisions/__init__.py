@@ -1,0 +1,1 @@
+"""Replays and releases: their queue, their eligibility and their effect on committed results."""

@@ -1,0 +1,1 @@
+"""Code and decoder versions, and the work that earlier ones left behind."""
