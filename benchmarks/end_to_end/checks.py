@@ -19,8 +19,8 @@ from benchmarks.backlog import ACCOUNTS, COLUMNS, KINDS, Backlog, account
 from ratchet import Json
 from ratchet.formats.port import Use
 from ratchet.formats.unwrapping import decoder_of
-from ratchet.ledger import kept
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import kept
 from ratchet.ledger.work import OffsetRange
 from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.kafka import Kafka

@@ -10,8 +10,8 @@ from kafka import KafkaProducer, TopicPartition
 
 from ratchet import Accumulate, Append, Avro, Json, Pipeline, Topic
 from ratchet.errors import UnknownTopic
-from ratchet.ledger import kept
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import kept
 from ratchet.operate.actions import accept_loss
 from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.kept import copying

@@ -11,7 +11,7 @@ from kafka import KafkaProducer, TopicPartition
 from ratchet import Append, Json, Pipeline, Topic
 from ratchet.errors import BrokerUnreachable
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.actions import accept_loss, void
 from ratchet.operate.deletion.drop import drop

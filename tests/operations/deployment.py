@@ -26,7 +26,7 @@ from sqlalchemy import make_url
 from ratchet.dev.stack.ports import HOST
 from ratchet.errors import RatchetError, ReplayLoss
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, Run, SliceWork, Vote
 from ratchet.operate.runs.outcome import Outcome, finish

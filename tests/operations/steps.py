@@ -24,7 +24,7 @@ from ratchet import Pipeline
 from ratchet.destinations.content import MissingKeys
 from ratchet.errors import Halted, IllegalMove, RatchetError, ReplayLoss
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 from ratchet.operate import actions, gaps, pauses, repartition
 from ratchet.operate import migrate as migrations
 from ratchet.operate.deletion import auto_prune, drop, erase, prune

@@ -9,7 +9,7 @@ from kafka import TopicPartition
 
 from ratchet import Append, DeltaLake, Json, Pipeline, Route, Sql, Topic
 from ratchet.errors import KeptRecordsDamaged
-from ratchet.ledger import kept
+from ratchet.ledger.records import kept
 from ratchet.ledger.topics import PER_TOPIC
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import accept_loss

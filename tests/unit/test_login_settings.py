@@ -9,7 +9,7 @@ from ratchet import Files, Iceberg, SqlTable, extras
 from ratchet.airflow import connections
 from ratchet.errors import SettingsError
 from ratchet.formats.registry.client import Registry
-from ratchet.ledger import iam
+from ratchet.ledger.database import iam
 
 READERS = {
     "postgres": lambda: connections.ledger_url("c"),

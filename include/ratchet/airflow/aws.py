@@ -12,7 +12,7 @@ from typing import Any
 from ratchet.destinations.connections import ConnectionFields
 from ratchet.errors import DestinationUnreachable, RatchetError, SettingsError
 from ratchet.extras import require
-from ratchet.ledger.iam import AwsCredentials, quiet_botocore
+from ratchet.ledger.database.iam import AwsCredentials, quiet_botocore
 from ratchet.values.login_settings import is_enabled, unsupported, unused
 
 _ROLE_SETTINGS = (

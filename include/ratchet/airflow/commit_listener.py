@@ -18,11 +18,11 @@ from psycopg import sql
 
 from ratchet.airflow.connections import DIRECT, async_direct_url, async_ledger_url
 from ratchet.errors import LedgerUnreachable, SettingsError
-from ratchet.ledger import iam
-from ratchet.ledger.channel import channel_of
 from ratchet.ledger.connection import BACKEND, BY_A_POOLER, default_timeouts, is_direct
+from ratchet.ledger.database import iam
+from ratchet.ledger.database.channel import channel_of
+from ratchet.ledger.database.urls import parse_url
 from ratchet.ledger.states import State
-from ratchet.ledger.urls import parse_url
 from ratchet.logs import get_logger
 from ratchet.protocol.leases import RENEW
 

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 from airflow.sdk import Asset, AssetAlias
 
 if TYPE_CHECKING:
-    from ratchet.ledger.period import Period
     from ratchet.ledger.requests import Request
+    from ratchet.ledger.times.time_range import Period
     from ratchet.operate.effects import Effect, Effects
     from ratchet.sinks.row_changes import RowChanges
     from ratchet.spec.pipeline import Pipeline

@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 
 from ratchet.airflow.run_launcher import BACKFILL, PREVIEW
 from ratchet.errors import SettingsError
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 from ratchet.spec.pipeline import Pipeline
 
 _SKIP_ADVICE = {

@@ -10,7 +10,7 @@ from ratchet.airflow import aws
 from ratchet.destinations.connections import ConnectionFields
 from ratchet.errors import LedgerUnreachable, SettingsError
 from ratchet.extras import require
-from ratchet.ledger import iam
+from ratchet.ledger.database import iam
 from ratchet.values.ignored_settings import warn_ignored
 from ratchet.values.login_settings import Login, ignore, is_enabled, unused
 

@@ -98,8 +98,8 @@ def _fill_caches() -> None:
 
     from ratchet.airflow.factory import make_dag
     from ratchet.formats.json import Json
+    from ratchet.ledger.database.statement_cache import precompile
     from ratchet.ledger.schema import metadata
-    from ratchet.ledger.statement_cache import precompile
     from ratchet.protocol.common_queries import common_queries
     from ratchet.sinks.append import Append
     from ratchet.sinks.lookup import sinks_of

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from ratchet.airflow import connections
 from ratchet.errors import RatchetError
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.work import clause
 from ratchet.logs import get_logger
 from ratchet.operate.replays import impact

@@ -22,8 +22,8 @@ from packaging.version import Version
 from ratchet.airflow.connections import SparkTarget
 from ratchet.errors import FAILED_FOR_GOOD, EngineLost, Fenced, Refused, SettingsError, TransformError
 from ratchet.extras import require
-from ratchet.ledger import iam
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database import iam
 from ratchet.ledger.fence import read_slice
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction

@@ -15,7 +15,7 @@ from rich.table import Table
 from ratchet.commands.context import JSON, NAME, ledger_of_environment, print_json_each
 from ratchet.commands.output import escape_controls, format_cells, plain_table, print_parts
 from ratchet.errors import SettingsError
-from ratchet.ledger.cutoff import LATE
+from ratchet.ledger.times.cutoff import LATE
 from ratchet.ledger.work import counted
 from ratchet.values.plain import plain
 

@@ -28,7 +28,7 @@ from ratchet.operate.reason import parse_reason
 
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
-    from ratchet.ledger.record_erasures import Position
+    from ratchet.ledger.records.record_erasures import Position
     from ratchet.operate.deletion.erase import Erased
     from ratchet.spec.pipeline import Pipeline
 

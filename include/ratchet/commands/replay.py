@@ -29,7 +29,7 @@ from ratchet.operate.reason import parse_reason
 
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
-    from ratchet.ledger.period import Period
+    from ratchet.ledger.times.time_range import Period
     from ratchet.operate.replays.plan import Selection
     from ratchet.operate.replays.replay import Asked
     from ratchet.spec.pipeline import Pipeline

@@ -26,10 +26,11 @@ from sqlalchemy.exc import (
 )
 
 from ratchet.errors import ConnectionsTaken, LedgerUnreachable, Locked, NotMigrated, OutcomeUnknown, SettingsError
-from ratchet.ledger import crowded, iam, migrations
-from ratchet.ledger.cursor import use_lazy_descriptions
-from ratchet.ledger.statement_cache import StatementCache
-from ratchet.ledger.urls import display_url, parse_url
+from ratchet.ledger import migrations
+from ratchet.ledger.database import crowded, iam
+from ratchet.ledger.database.cursor import use_lazy_descriptions
+from ratchet.ledger.database.statement_cache import StatementCache
+from ratchet.ledger.database.urls import display_url, parse_url
 
 _UNDEFINED_TABLE = "42P01"
 _NOT_ALLOWED = "42501"

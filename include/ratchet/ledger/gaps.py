@@ -16,9 +16,9 @@ from typing import Any
 from sqlalchemy import ColumnElement, Connection, Executable, Row, delete, func, insert, select, update
 from sqlalchemy.dialects.postgresql.ranges import MultiRange, Range
 
-from ratchet.ledger import periods
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.schema import gaps
+from ratchet.ledger.times import periods
 from ratchet.values.txids import Txids
 
 

@@ -12,8 +12,8 @@ from sqlalchemy import BigInteger, ColumnElement, Connection, Select, func, lite
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 
 from ratchet.errors import Fenced
-from ratchet.ledger.period import Period
 from ratchet.ledger.schema import requests
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.work import Run
 
 Kind = Literal["backfill", "dates", "clear", "queue", "load"]

@@ -9,10 +9,10 @@ from typing import Any, Self
 
 from sqlalchemy import Result, RowMapping
 
-from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.refusals import Refusal, Skip
 from ratchet.ledger.restarts import Restart
 from ratchet.ledger.states import UNFINISHED, State
+from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, name_of, turn_of
 

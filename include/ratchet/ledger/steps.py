@@ -24,7 +24,7 @@ from sqlalchemy import (
     update,
 )
 
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.refusals import Refusal, Skip
 from ratchet.ledger.rows import DestinationRow, Line, StepRow, Transaction
 from ratchet.ledger.schema import destinations, gaps, pipelines, steps, transactions

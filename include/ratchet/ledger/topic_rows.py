@@ -6,7 +6,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Executable, FromClause, insert, select
 
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.schema import topics
 from ratchet.ledger.topics import PER_TOPIC, LineTopic, Topics
 

@@ -22,8 +22,8 @@ from sqlalchemy import (
 
 from ratchet.errors import Fenced, IllegalMove
 from ratchet.ledger import history
-from ratchet.ledger.channel import notify
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.channel import notify
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import heads, pipelines, transactions
 from ratchet.ledger.states import UNFINISHED, State, predecessors

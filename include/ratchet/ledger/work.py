@@ -7,9 +7,9 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
 from ratchet.ledger.baseline import Baseline
-from ratchet.ledger.cutoff import Cutoff
-from ratchet.ledger.manifest import Contents, Manifest
+from ratchet.ledger.records.manifest import Contents, Manifest
 from ratchet.ledger.row_limits import UNCHECKED, RowLimits
+from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import Topics, of_kafka
 from ratchet.values.kept_schemas import KeptSchemas
 

@@ -11,7 +11,7 @@ from secrets import randbits
 
 from sqlalchemy import Connection, Executable, delete, insert, select, update
 
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Transaction, WriterRow
 from ratchet.ledger.schema import DELTA_SCHEMA, writers
 from ratchet.ledger.work import Relation, SliceToken, Tag

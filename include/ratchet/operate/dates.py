@@ -13,7 +13,7 @@ from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from ratchet.errors import SettingsError
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 
 _DAYS = ("%Y %m %d", "%d %m %Y", "%m %d %Y", "%d %B %Y", "%B %d %Y", "%Y %B %d")
 _MONTHS = ("%Y %m", "%m %Y", "%B %Y", "%Y %B")

@@ -19,9 +19,9 @@ from sqlalchemy.schema import CreateSchema
 from ratchet.errors import NotMigrated, SpecError
 from ratchet.ledger import migrations
 from ratchet.ledger.connection import Ledger, be_patient
+from ratchet.ledger.database.replication import set_missing_identities
 from ratchet.ledger.history import record_migration
 from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
-from ratchet.ledger.replication import set_missing_identities
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation, clause
 from ratchet.operate.delivery import undelivered_totals

@@ -9,8 +9,8 @@ from sqlalchemy import Connection, func, update
 
 from ratchet.errors import IllegalMove
 from ratchet.ledger import history
-from ratchet.ledger.channel import notify
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database.channel import notify
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import pipelines
 from ratchet.ledger.transactions import read_transaction

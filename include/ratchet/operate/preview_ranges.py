@@ -9,8 +9,8 @@ from itertools import pairwise
 from sqlalchemy import Connection, select
 
 from ratchet.errors import RecordsLost, SettingsError, TopicChanged
-from ratchet.ledger import record_erasures
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.schema import topics
 from ratchet.ledger.topics import of_kafka, of_line, titled
 from ratchet.ledger.transactions import read_line

@@ -9,9 +9,10 @@ from itertools import groupby
 from sqlalchemy import Connection, exists, literal_column, select
 
 from ratchet.errors import GONE, BadRow, KeptRecordsDamaged, SettingsError
-from ratchet.ledger import history, record_erasures, steps
+from ratchet.ledger import history, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.faults import Faults
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import Line, Prune, Transaction
 from ratchet.ledger.schema import ranges, sources, transactions
 from ratchet.ledger.states import State

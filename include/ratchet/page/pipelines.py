@@ -10,8 +10,8 @@ from airflow.configuration import conf
 
 from ratchet.airflow.connections import ledger_url
 from ratchet.errors import SpecError
-from ratchet.ledger import iam
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database import iam
 from ratchet.operate.project.spec_cache import SpecCache
 from ratchet.spec import project
 from ratchet.spec.pipeline import Pipeline

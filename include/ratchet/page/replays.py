@@ -13,11 +13,12 @@ from sqlalchemy import func, select
 
 from ratchet.airflow.connections import format_endpoints, kafka_properties, servers, spark_target
 from ratchet.errors import NotRevisable, RatchetError, SettingsError
-from ratchet.ledger import iam, schema
+from ratchet.ledger import schema
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
+from ratchet.ledger.database import iam
 from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Line
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.replays import plan as replay_plan
 from ratchet.operate.replays import time_scan

@@ -8,7 +8,7 @@ from typing import Literal
 
 from sqlalchemy import Connection, Executable, select
 
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import slices
 from ratchet.ledger.transactions import read_line

@@ -13,13 +13,13 @@ from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.errors import Fenced
 from ratchet.ledger import history
-from ratchet.ledger.channel import notify
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.cutoff import Cutoff
-from ratchet.ledger.prebuilt import NOW, Param, Prebuilt
+from ratchet.ledger.database.channel import notify
+from ratchet.ledger.database.prebuilt import NOW, Param, Prebuilt
 from ratchet.ledger.rows import Binding, Line, Transaction
 from ratchet.ledger.schema import runs, transactions
 from ratchet.ledger.states import UNFINISHED, State
+from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.transactions import is_newest, is_row, is_unfinished, move, read_transaction, update_row
 from ratchet.ledger.work import Claim, Run
 from ratchet.protocol.deadlines import deadline

@@ -22,9 +22,10 @@ from ratchet.errors import (
     RatchetError,
     Refused,
 )
-from ratchet.ledger import record_erasures, steps
-from ratchet.ledger.channel import notify
+from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database.channel import notify
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import (

@@ -8,7 +8,8 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from ratchet.ledger import channel, fence, history, requests, steps, transactions, writers
+from ratchet.ledger import fence, history, requests, steps, transactions, writers
+from ratchet.ledger.database import channel
 from ratchet.ledger.states import State
 from ratchet.ledger.work import Run
 from ratchet.protocol import claims, deadlines, failures, halts, plan, prepare, votes

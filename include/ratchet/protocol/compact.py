@@ -7,8 +7,9 @@ from datetime import timedelta
 
 from sqlalchemy import Connection, func, select, update
 
-from ratchet.ledger import record_erasures, steps
+from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import pipelines, prunes, targets, transactions
 from ratchet.ledger.states import State

@@ -10,8 +10,9 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from ratchet.errors import Refused, StageMismatch
-from ratchet.ledger import destination_gaps, kept, record_erasures, steps, writers
-from ratchet.ledger.prebuilt import NOW
+from ratchet.ledger import destination_gaps, steps, writers
+from ratchet.ledger.database.prebuilt import NOW
+from ratchet.ledger.records import kept, record_erasures
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_line

@@ -8,8 +8,9 @@ from typing import cast
 from sqlalchemy import Connection, update
 
 from ratchet.errors import Refused
-from ratchet.ledger import history, record_erasures
+from ratchet.ledger import history
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from sqlalchemy import Connection, func, select
 
 from ratchet.errors import Refused
-from ratchet.ledger import record_erasures
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State

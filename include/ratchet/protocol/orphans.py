@@ -14,9 +14,10 @@ from psycopg.errors import UndefinedTable
 from sqlalchemy import Connection, Executable, Select, exists, select, text
 from sqlalchemy.exc import OperationalError, ProgrammingError
 
-from ratchet.ledger import kept, writers
+from ratchet.ledger import writers
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
+from ratchet.ledger.records import kept
 from ratchet.ledger.rows import Transaction, WriterRow
 from ratchet.ledger.schema import STAGE_SCHEMA, stages, transactions
 from ratchet.ledger.schema import writers as table

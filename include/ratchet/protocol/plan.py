@@ -10,7 +10,7 @@ from sqlalchemy import Connection, Executable, func, insert, literal_column, sel
 from ratchet.errors import RecordsLost, TopicChanged
 from ratchet.ledger import letters, topic_rows
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import losses, ranges, slices, topics
 from ratchet.ledger.topics import Topics

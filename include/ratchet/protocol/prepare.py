@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import Connection, Executable, func, select
 
-from ratchet.ledger.prebuilt import NOW, Param, Prebuilt
+from ratchet.ledger.database.prebuilt import NOW, Param, Prebuilt
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State

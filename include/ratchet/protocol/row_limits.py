@@ -17,7 +17,7 @@ from ratchet.destinations.port import Destination, Owner
 from ratchet.errors import RatchetError
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.row_limits import RowLimit, RowLimits
 from ratchet.ledger.rows import DestinationRow, Transaction
 from ratchet.ledger.schema import destinations, slices, transactions

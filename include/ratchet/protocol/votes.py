@@ -13,10 +13,11 @@ from sqlalchemy import Connection, Executable, func, select, update
 from sqlalchemy.exc import ProgrammingError
 
 from ratchet.errors import Fenced, NotRevisable, OtherCode, Refused
-from ratchet.ledger import history, kept_schemas, letters, topic_rows, writers
+from ratchet.ledger import history, letters, topic_rows, writers
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.fence import check_try, read_slice
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.records import kept_schemas
 from ratchet.ledger.row_limits import RowLimits
 from ratchet.ledger.rows import SliceRow, Transaction, WriterRow
 from ratchet.ledger.schema import slices

@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, func
 from sqlalchemy.exc import DataError
 
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 
 
 @dataclass(frozen=True)

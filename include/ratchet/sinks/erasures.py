@@ -8,7 +8,7 @@ from typing import Any
 from sqlalchemy import Connection, Select, Text, bindparam, cast, func, insert, select
 from sqlalchemy.dialects.postgresql import array
 
-from ratchet.ledger import record_erasures
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.schema import erasures, exchanged
 from ratchet.ledger.work import Relation
 

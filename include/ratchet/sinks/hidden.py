@@ -80,7 +80,7 @@ def _hidden_writers(table: Relation) -> Select[Any]:
 
 def exchange(conn: Connection, sink: Sink, of: Delta, delete_old: Callable[[], object]) -> None:
     """Measure both versions and delete the old one. Raises StageMismatch if the votes have other rows."""
-    from ratchet.ledger.background import BackgroundRead
+    from ratchet.ledger.database.background import BackgroundRead
 
     measurement, table = of.measurement, delta.table(sink.home, sink)
     if measurement is None:

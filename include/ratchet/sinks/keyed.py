@@ -225,7 +225,7 @@ class Keyed(Sink, frozen=True):
     def _fold_in_bulk(self, conn: Connection, of: Delta) -> Applied | None:
         """Merge a large delta in one pass, while a second connection computes its fingerprint and counts."""
         # Reading a spec must not load the database driver.
-        from ratchet.ledger.background import BackgroundRead
+        from ratchet.ledger.database.background import BackgroundRead
 
         mine = self.rows_of(of.pipeline, of.txid).subquery("mine")
         merged = self.reduced(mine, self._names).subquery("merged")
@@ -308,7 +308,7 @@ class Keyed(Sink, frozen=True):
 
     def _start_fingerprint(self, conn: Connection, of: Delta) -> Callable[[], int | None]:
         """Hash a large replay's staged rows on a second connection. The returned function waits for the result."""
-        from ratchet.ledger.background import BackgroundRead
+        from ratchet.ledger.database.background import BackgroundRead
 
         is_large = of.release is None and of.rows.count >= bulk_merge.MIN_ROWS
         if not is_large or not bulk_merge.is_supported(conn, self.delta, delta.table(of.rows.relation, self)):

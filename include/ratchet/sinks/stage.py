@@ -14,8 +14,8 @@ from sqlalchemy.dialects import postgresql
 from sqlalchemy.schema import CreateColumn
 
 from ratchet.ledger.connection import driver_of
-from ratchet.ledger.prebuilt import Param, Prebuilt
-from ratchet.ledger.replication import set_full_identity
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.replication import set_full_identity
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import STAGE_SCHEMA, stages
 from ratchet.ledger.work import Relation

@@ -12,7 +12,8 @@ from sqlalchemy import Connection, Table
 from sqlalchemy.schema import CreateSchema
 
 from ratchet.errors import IllegalMove, NotMigrated
-from ratchet.ledger import destination_gaps, replication, steps
+from ratchet.ledger import destination_gaps, steps
+from ratchet.ledger.database import replication
 from ratchet.ledger.schema import destinations, targets
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import Relation

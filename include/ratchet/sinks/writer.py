@@ -19,11 +19,12 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from ratchet.errors import Fenced, LedgerUnreachable, TransformError, WritingFailed
-from ratchet.ledger import chunks, kept, writers
+from ratchet.ledger import chunks, writers
 from ratchet.ledger.connection import Ledger, be_patient, be_quick, driver_of
+from ratchet.ledger.database.linger import closing_after
 from ratchet.ledger.fence import hold_try
-from ratchet.ledger.linger import closing_after
-from ratchet.ledger.manifest import Chunk
+from ratchet.ledger.records import kept
+from ratchet.ledger.records.manifest import Chunk
 from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag, clause, counted
 from ratchet.sinks.binary import encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum

@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 
 from ratchet.errors import IncompleteRead, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row, needs_whole_key
-from ratchet.ledger.cutoff import Cutoff
+from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, ExemptKeyFields, OffsetRange, SinkOffsets, SliceWork, divided
 from ratchet.sinks.lookup import sinks_of

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.envelope import Opened
-from ratchet.ledger.cutoff import Cutoff
+from ratchet.ledger.times.cutoff import Cutoff
 
 
 def reject_late(opened: Opened, cutoff: Cutoff | None) -> Opened:

@@ -10,7 +10,7 @@ from typing import Any
 import pyarrow as pa
 from sqlalchemy import Connection
 
-from ratchet.ledger.manifest import Manifest
+from ratchet.ledger.records.manifest import Manifest
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange
 from ratchet.source.interval import stamps_of

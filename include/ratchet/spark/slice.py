@@ -15,8 +15,8 @@ from pyspark.sql import DataFrame, SparkSession
 
 from ratchet.errors import IncompleteRead, RatchetError, RecordsLost, TopicChanged, UnknownTopic
 from ratchet.formats.missing import nearest
-from ratchet.ledger import iam
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database import iam
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote, counted
 from ratchet.logs import get_logger, progress_step

@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.envelope import Opened
-from ratchet.ledger.manifest import Contents
+from ratchet.ledger.records.manifest import Contents
 from ratchet.source.timestamps import clamped
 from ratchet.spark.event_times import event_spans, period_spans
 from ratchet.spark.losses.report import Loss, combine_losses

@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.envelope import Envelope, needs_value_in_every_row, needs_whole_key
-from ratchet.ledger.cutoff import Cutoff
+from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import LineTopic, Topics, of_line
 from ratchet.ledger.work import OffsetRange, SliceWork
 from ratchet.protocol import row_limits

@@ -22,10 +22,10 @@ from psycopg.rows import dict_row
 from ratchet.destinations.port import Destination, Owner, Reach
 from ratchet.errors import SettingsError
 from ratchet.extras import require
-from ratchet.ledger import kept
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database.urls import parse_url
+from ratchet.ledger.records import kept
 from ratchet.ledger.topics import LineTopic, Topics, of_line
-from ratchet.ledger.urls import parse_url
 from ratchet.ledger.work import Run, SliceWork, Tag, Vote, counted
 from ratchet.operate.delivery.optimize import optimize
 from ratchet.operate.migrate import migrate

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, unquote_plus, urlsplit
 
 from ratchet.errors import RatchetError, SettingsError, TransformError
-from ratchet.ledger import iam
+from ratchet.ledger.database import iam
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.masking import Masker
 

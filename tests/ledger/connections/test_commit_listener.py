@@ -13,8 +13,8 @@ from ratchet import Append, Json, MaxDeadLetters, Pipeline, Topic
 from ratchet.airflow import commit_listener
 from ratchet.airflow.commit_listener import CommitListener
 from ratchet.airflow.trigger import TurnTrigger
-from ratchet.ledger.channel import channel_of
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database.channel import channel_of
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import abort, void
 from ratchet.operate.migrate import migrate

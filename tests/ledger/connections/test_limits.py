@@ -13,8 +13,8 @@ from psycopg import sql
 from structlog.testing import capture_logs
 
 from ratchet.errors import WORTH_ANOTHER_TRY, ConnectionsTaken
-from ratchet.ledger import crowded
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database import crowded
 from ratchet.ledger.work import Run, SinkVote, SliceWork, Tag
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.claims import settle

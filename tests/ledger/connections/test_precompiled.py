@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import event
 from sqlalchemy.dialects.postgresql import Insert
 
-from ratchet.ledger import statement_cache
+from ratchet.ledger.database import statement_cache
 from ratchet.ledger.requests import of_run
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import Run

@@ -4,7 +4,7 @@ import re
 import shlex
 
 from ratchet import Accumulate, Append, Json, Pipeline, Topic, Upsert
-from ratchet.ledger import kept, kept_copies
+from ratchet.ledger.records import kept, kept_copies
 from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.protocol.kept import erasures
 from ratchet.protocol.kept.kept_horizon import copy_settings

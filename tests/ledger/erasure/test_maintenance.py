@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from ratchet.errors import IllegalMove
-from ratchet.ledger import kept_copies
+from ratchet.ledger.records import kept_copies
 from ratchet.operate.attention import needing_maintenance
 from ratchet.protocol.kept.kept_horizon import copy_settings
 

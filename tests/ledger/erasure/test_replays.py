@@ -23,8 +23,9 @@ from ratchet import (
 )
 from ratchet.cli import app
 from ratchet.errors import Fenced, IllegalMove, IncompleteRead, NotRevisable, Refused, ReplayLoss, StageMismatch
-from ratchet.ledger import kept, steps
+from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import kept
 from ratchet.operate import preview_ranges
 from ratchet.operate.delivery.destinations import How
 from ratchet.operate.migrate import migrate

@@ -8,7 +8,7 @@ import pandas as pd
 import pytest
 
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import read_line
 from ratchet.protocol.times.time_ranges import Overlap, overlapping
 from tests.unit.test_docs import ROOT, blocks

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ratchet.ledger import kept
+from ratchet.ledger.records import kept
 from ratchet.ledger.work import OffsetRange, divided
 from ratchet.source.kept import codec, reader, writer
 from ratchet.source.port import SCHEMA

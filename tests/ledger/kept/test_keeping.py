@@ -8,7 +8,7 @@ import pytest
 
 from ratchet import Append, Json, Pipeline, Route, Topic
 from ratchet.errors import Fenced, IncompleteRead, KeptRecordsDamaged, LedgerUnreachable, Refused, SpecError
-from ratchet.ledger import kept
+from ratchet.ledger.records import kept
 from ratchet.operate import actions
 from ratchet.source.kept import reader, writer
 from ratchet.testing import Record, Sandbox, sandbox

@@ -7,7 +7,7 @@ import pytest
 
 from ratchet import Accumulate, Append, Json, KafkaConnect, Periods, Sql, Topic
 from ratchet.errors import SpecError
-from ratchet.ledger.cutoff import Cutoff
+from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.operate.project.spec_warnings import warnings_of
 from ratchet.testing import run
 

@@ -13,7 +13,7 @@ from ratchet.airflow.note_text import pack
 from ratchet.airflow.notes import merged
 from ratchet.airflow.outlets import add_asset_events
 from ratchet.errors import RatchetError
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.effects import effects_of_commits

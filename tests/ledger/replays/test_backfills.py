@@ -11,7 +11,7 @@ import pytest
 from ratchet import Append, Files, Json, Pipeline, Topic
 from ratchet.errors import Fenced, Locked, NotRevisable
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import lock_rows, lock_rows_of
 from ratchet.ledger.work import Run, SliceWork
 from ratchet.operate import pauses

@@ -13,7 +13,7 @@ import pytest
 import sqlalchemy as sa
 
 from ratchet import Accumulate, Append, Files, First, Json, Pipeline, Topic, Upsert
-from ratchet.ledger.background import BackgroundRead
+from ratchet.ledger.database.background import BackgroundRead
 from ratchet.operate.effects import effects_of_commits
 from ratchet.operate.runs.change_text import describe_changes
 from ratchet.protocol import commit

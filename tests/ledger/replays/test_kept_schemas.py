@@ -23,7 +23,7 @@ from ratchet import (
 )
 from ratchet.errors import KeptRecordsDamaged, RatchetError, ReplayLoss
 from ratchet.formats.registry import client
-from ratchet.ledger import kept
+from ratchet.ledger.records import kept
 from ratchet.ledger.topics import Topics
 from ratchet.operate.replays import schemas
 from ratchet.testing import Record, Sandbox

@@ -4,7 +4,8 @@ import pytest
 
 from ratchet import Accumulate, Append, First, Json, Pipeline, Topic
 from ratchet.errors import RecordsLost
-from ratchet.ledger import record_erasures, requests
+from ratchet.ledger import requests
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.replays import release, replay
 from ratchet.operate.runs.cancellation import cancel_replays

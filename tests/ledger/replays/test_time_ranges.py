@@ -12,7 +12,7 @@ from sqlalchemy import insert, select
 from ratchet import Append, Json, Pipeline, Topic
 from ratchet.ledger import migrations, requests, schema
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.deletion.drop import drop
 from ratchet.operate.deletion.prune import prune

@@ -6,7 +6,7 @@ import pytest
 
 from ratchet import Upsert
 from ratchet.errors import BrokerUnreachable, NotGranted, RecordsLost, SettingsError, TopicChanged, UnknownTopic
-from ratchet.ledger import kept
+from ratchet.ledger.records import kept
 from ratchet.ledger.topics import LineTopic, Topics
 from ratchet.operate.replays import advice, plan, replay
 from ratchet.operate.runs import outcome

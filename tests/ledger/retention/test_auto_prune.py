@@ -10,8 +10,8 @@ from ratchet.airflow import connections
 from ratchet.airflow.maintenance import Pass
 from ratchet.errors import MarkMoved, NotRevisable, SpecError
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
 from ratchet.ledger.schema import metadata
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.work import Run
 from ratchet.operate.deletion import auto_prune
 from ratchet.operate.delivery.destinations import How

@@ -27,7 +27,7 @@ from ratchet import (
     Topic,
     Upsert,
 )
-from ratchet.ledger import kept
+from ratchet.ledger.records import kept
 from ratchet.operate.deletion.erase import erase
 from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.replays.diff import differences

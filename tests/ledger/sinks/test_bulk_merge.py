@@ -10,8 +10,8 @@ import sqlalchemy as sa
 
 from ratchet import Accumulate, Json, Pipeline, Topic, Upsert
 from ratchet.errors import Refused
-from ratchet.ledger.background import BackgroundRead
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database.background import BackgroundRead
 from ratchet.operate.verify import verify
 from ratchet.protocol.commit import Committed, commit
 from ratchet.sinks import bulk_merge
@@ -178,7 +178,7 @@ def test_row_lost_after_the_summary_aborts_the_commit(
             super().__init__(*arguments)
             self._thread.join(10)
 
-    monkeypatch.setattr("ratchet.ledger.background.BackgroundRead", FinishedRead)
+    monkeypatch.setattr("ratchet.ledger.database.background.BackgroundRead", FinishedRead)
     before_first_write(ledger, lambda: query(ledger, """delete from ratchet_delta."public.last" where k = 'a'"""))
     with pytest.raises(Refused, match="found 1 row, but the ledger records 2"):
         load(ledger, log, [("a", 1), ("b", 2)])

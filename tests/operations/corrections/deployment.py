@@ -18,7 +18,7 @@ import pyarrow as pa
 from psycopg.rows import dict_row
 
 from ratchet.errors import RatchetError, RecordsLost, ReplayLoss
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.work import OffsetRange, Run, SliceWork
 from ratchet.operate.replays import time_scan
 from ratchet.operate.runs.outcome import Outcome, finish

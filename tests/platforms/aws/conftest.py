@@ -3,7 +3,7 @@ import json
 import pytest
 
 from ratchet.airflow import aws
-from ratchet.ledger import iam
+from ratchet.ledger.database import iam
 
 from .cloud import Cloud
 

@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from ratchet.dev.stack import Stack
-from ratchet.ledger.iam import AwsCredentials
+from ratchet.ledger.database.iam import AwsCredentials
 from tests.acceptance.line import Line
 from tests.acceptance.runs import LASTING_DAGS, MAINTENANCE
 from tests.acceptance.test_secrets import dump

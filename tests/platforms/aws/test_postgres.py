@@ -12,8 +12,8 @@ from ratchet import Append, Json, Pipeline, Table, Topic
 from ratchet.airflow import commit_listener, connections
 from ratchet.dev.stack import Stack
 from ratchet.errors import LedgerUnreachable, SettingsError
-from ratchet.ledger import iam
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database import iam
 from ratchet.testing import Sandbox
 from ratchet.values.endpoint import Endpoint
 from tests.until import until

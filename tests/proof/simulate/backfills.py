@@ -10,9 +10,9 @@ from sqlalchemy import text
 
 from ratchet.ledger import requests
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import Period
 from ratchet.operate.runs.outcome import Outcome, finish
 from ratchet.operate.runs.runner import Runner
 from ratchet.protocol.begin_result import Begun

@@ -8,10 +8,11 @@ from datetime import timedelta
 
 import pyarrow as pa
 
-from ratchet.ledger import kept, writers
+from ratchet.ledger import writers
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.fence import hold_try
-from ratchet.ledger.manifest import Chunk, Contents
+from ratchet.ledger.records import kept
+from ratchet.ledger.records.manifest import Chunk, Contents
 from ratchet.ledger.work import OffsetRange, SliceWork, Tag
 from ratchet.source.kept.source import KeptSource
 from ratchet.source.kept.writer import ChunkWriter

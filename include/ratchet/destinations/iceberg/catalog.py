@@ -24,8 +24,8 @@ from ratchet.destinations.storage.warehouse import check_properties
 from ratchet.errors import SettingsError
 from ratchet.extras import require
 from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, bound, default_timeouts
-from ratchet.ledger.iam import quiet_botocore
-from ratchet.ledger.urls import parse_url
+from ratchet.ledger.database.iam import quiet_botocore
+from ratchet.ledger.database.urls import parse_url
 from ratchet.values.ignored_settings import WARNINGS, warn_ignored
 from ratchet.values.login_settings import Login, ignore, unused
 

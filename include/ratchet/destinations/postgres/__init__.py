@@ -9,7 +9,7 @@ from ratchet.checks.rule import Rule
 from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.port import NONE, Outside, Owner, Registries
 from ratchet.destinations.postgres.config import TableConfig
-from ratchet.ledger.iam import without_flag
+from ratchet.ledger.database.iam import without_flag
 from ratchet.spec.quoting import sql_name
 
 

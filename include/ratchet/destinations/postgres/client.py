@@ -34,9 +34,9 @@ from ratchet.destinations.content import UTF8, Change, Content, Puts, TrialEnded
 from ratchet.destinations.port import Mark, Outside, Owner, Presence, missing_table, no_answer
 from ratchet.destinations.reader import Reader
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
-from ratchet.ledger import iam
 from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, bound, default_timeouts, driver_of
-from ratchet.ledger.urls import parse_url
+from ratchet.ledger.database import iam
+from ratchet.ledger.database.urls import parse_url
 from ratchet.ledger.work import Relation, counted
 from ratchet.sinks import catalog
 from ratchet.sinks.schema.names import is_blocked, vacate

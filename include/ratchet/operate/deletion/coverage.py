@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from sqlalchemy import Connection, select
 
 from ratchet.errors import NotRevisable
-from ratchet.ledger import kept, record_erasures
+from ratchet.ledger.records import kept, record_erasures
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State

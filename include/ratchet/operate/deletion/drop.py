@@ -8,8 +8,9 @@ from dataclasses import dataclass, field
 from sqlalchemy import Connection, delete, exists, func, insert, select
 
 from ratchet.errors import IllegalMove
-from ratchet.ledger import history, kept, kept_copies, record_erasures, steps
+from ratchet.ledger import history, steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import kept, kept_copies, record_erasures
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import (
     dead_letter_deltas,

@@ -12,10 +12,12 @@ from sqlalchemy import ColumnElement, Connection, func, select, text
 from sqlalchemy.exc import DataError, DBAPIError, IntegrityError, ProgrammingError
 
 from ratchet.errors import IllegalMove, SettingsError
-from ratchet.ledger import history, periods, record_erasures, steps
+from ratchet.ledger import history, steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
+from ratchet.ledger.times import periods
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows, read_line, read_transaction
 from ratchet.ledger.work import counted
 from ratchet.operate.deletion.key_erasure import KeyErasure, check_key

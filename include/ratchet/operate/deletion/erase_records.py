@@ -15,9 +15,10 @@ import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]
 from sqlalchemy import Connection, func
 
 from ratchet.errors import IllegalMove, NotRevisable, SettingsError
-from ratchet.ledger import history, kept, kept_copies, record_erasures, steps
+from ratchet.ledger import history, steps
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.record_erasures import Position
+from ratchet.ledger.records import kept, kept_copies, record_erasures
+from ratchet.ledger.records.record_erasures import Position
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State

@@ -11,7 +11,8 @@ import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, Table, Text, cast, func, select
 
 from ratchet.errors import IllegalMove, SettingsError
-from ratchet.ledger import destination_gaps, record_erasures, steps
+from ratchet.ledger import destination_gaps, steps
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Line
 from ratchet.operate.deletion.remaining_copies import RemainingCopy, kept_records_name

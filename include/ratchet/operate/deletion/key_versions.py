@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, Text, cast, func, select
 from sqlalchemy.dialects.postgresql import ARRAY
 
-from ratchet.ledger import record_erasures
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.requests import among
 from ratchet.operate.deletion.record_keys import TextRows, Versioned, version_columns
 from ratchet.operate.deletion.record_search import Location

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 from sqlalchemy import Connection, select
 
-from ratchet.ledger import record_erasures, steps
+from ratchet.ledger import steps
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.work import counted
 from ratchet.operate.deletion.coverage import Coverage
 from ratchet.operate.deletion.record_search import Search

@@ -17,8 +17,8 @@ import pyarrow.compute as pc
 from sqlalchemy import Connection
 
 from ratchet.errors import RatchetError
-from ratchet.ledger import kept
-from ratchet.ledger.record_erasures import Position
+from ratchet.ledger.records import kept
+from ratchet.ledger.records.record_erasures import Position
 from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.deletion.record_conditions import sql_text
 from ratchet.operate.deletion.record_formats import branch_of

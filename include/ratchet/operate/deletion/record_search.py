@@ -17,9 +17,9 @@ from sqlalchemy import Connection
 
 from ratchet.errors import IllegalMove
 from ratchet.formats.columnar.arrays import Rows
-from ratchet.ledger import kept
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.record_erasures import Position
+from ratchet.ledger.records import kept
+from ratchet.ledger.records.record_erasures import Position
 from ratchet.ledger.rows import Line
 from ratchet.ledger.topics import Topics
 from ratchet.operate.deletion.record_conditions import Conditions

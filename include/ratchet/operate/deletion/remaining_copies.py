@@ -9,7 +9,8 @@ from typing import Literal
 from sqlalchemy import Connection, exists, func, select
 
 from ratchet.destinations.kafka.config import COMPACTION_ADVICE, TRUNCATE_ADVICE
-from ratchet.ledger import history, kept, steps
+from ratchet.ledger import history, steps
+from ratchet.ledger.records import kept
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import SCHEMA, chunks, events
 from ratchet.operate.migration.removed_sinks import RemovedSink, removed_sinks

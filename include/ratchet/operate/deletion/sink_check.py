@@ -13,7 +13,7 @@ import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, Table, Text, cast, func, select
 
 from ratchet.errors import SettingsError
-from ratchet.ledger import record_erasures
+from ratchet.ledger.records import record_erasures
 from ratchet.operate.deletion import key_versions, record_keys
 from ratchet.operate.deletion.coverage import Coverage
 from ratchet.operate.deletion.key_versions import Key, Version

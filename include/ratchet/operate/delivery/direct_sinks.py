@@ -9,7 +9,7 @@ from sqlalchemy import Connection, func, update
 
 from ratchet.errors import IllegalMove
 from ratchet.ledger import history, steps
-from ratchet.ledger.channel import notify
+from ratchet.ledger.database.channel import notify
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import pipelines
 from ratchet.ledger.states import State

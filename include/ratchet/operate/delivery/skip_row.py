@@ -17,8 +17,8 @@ from ratchet.destinations.direct import Staged
 from ratchet.destinations.port import Mark
 from ratchet.errors import IllegalMove, SettingsError, StageMismatch
 from ratchet.ledger import destination_gaps, history, steps
-from ratchet.ledger.channel import notify
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database.channel import notify
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.gaps import Acceptance, GapCause
 from ratchet.ledger.refusals import RowReference, Skip

@@ -8,12 +8,13 @@ from sqlalchemy import Connection, func, update
 
 from ratchet.destinations.port import Mark
 from ratchet.errors import IllegalMove
-from ratchet.ledger import destination_gaps, gaps, history, periods, steps
-from ratchet.ledger.channel import notify
+from ratchet.ledger import destination_gaps, gaps, history, steps
+from ratchet.ledger.database.channel import notify
 from ratchet.ledger.gaps import Acceptance, GapCause
 from ratchet.ledger.restarts import Restart
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import destinations
+from ratchet.ledger.times import periods
 from ratchet.ledger.transactions import lock_pipeline, read_transaction
 from ratchet.operate.delivery import direct_sinks, undelivered_totals
 from ratchet.operate.delivery.kinds import kind_of

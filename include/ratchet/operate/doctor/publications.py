@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from sqlalchemy import text
 
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.replication import written_tables
+from ratchet.ledger.database.replication import written_tables
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import counted
 from ratchet.operate.doctor.finding import Finding, fault, ok, warning

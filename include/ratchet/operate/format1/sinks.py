@@ -13,7 +13,7 @@ from psycopg.types.json import Jsonb
 from sqlalchemy import Connection, exists, or_, select, update
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger.replication import set_missing_identities
+from ratchet.ledger.database.replication import set_missing_identities
 from ratchet.ledger.schema import pipelines, targets
 from ratchet.ledger.work import counted
 from ratchet.operate.format1 import checksums

@@ -24,10 +24,10 @@ from sqlalchemy import Connection, select
 
 from ratchet.errors import BrokenBatch, Locked, RatchetError, UnknownTopic
 from ratchet.formats.registry.kept import TransactionSchemas
-from ratchet.ledger import kept, kept_copies
 from ratchet.ledger.connection import Ledger, be_quick, bound
-from ratchet.ledger.kept_copies import Partial, Progress
-from ratchet.ledger.manifest import Manifest
+from ratchet.ledger.records import kept, kept_copies
+from ratchet.ledger.records.kept_copies import Partial, Progress
+from ratchet.ledger.records.manifest import Manifest
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.topics import titled

@@ -10,9 +10,10 @@ from time import monotonic
 from sqlalchemy import Connection, delete, exists, func, select, union
 
 from ratchet.errors import IllegalMove
-from ratchet.ledger import history, kept, kept_copies, record_erasures
+from ratchet.ledger import history
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.manifest import Manifest
+from ratchet.ledger.records import kept, kept_copies, record_erasures
+from ratchet.ledger.records.manifest import Manifest
 from ratchet.ledger.schema import kept_schema_ids, kept_schemas, replays, requests, runs, transactions
 from ratchet.ledger.transactions import is_newest, is_unfinished, lock_pipeline, lock_rows, read_transaction
 from ratchet.ledger.work import counted

@@ -11,7 +11,7 @@ from psycopg import errors, sql
 from sqlalchemy import Connection, text
 
 from ratchet.ledger.connection import driver_of
-from ratchet.ledger.replication import written_tables
+from ratchet.ledger.database.replication import written_tables
 from ratchet.ledger.schema import SCHEMA, STAGE_SCHEMA
 from ratchet.operate.roles import HIDDEN_FROM_READERS
 

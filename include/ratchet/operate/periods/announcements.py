@@ -9,9 +9,10 @@ from typing import Any
 
 from sqlalchemy import RowMapping, select, update
 
-from ratchet.ledger import periods, schema
+from ratchet.ledger import schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import PeriodState
+from ratchet.ledger.times import periods
 from ratchet.operate.periods import restores
 from ratchet.operate.periods.closing import is_delivered
 

@@ -8,12 +8,13 @@ from datetime import datetime
 from sqlalchemy import Connection, func, select
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger import period_times, periods, steps
+from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.rows import Line, PeriodState
 from ratchet.ledger.schema import destinations
 from ratchet.ledger.schema import steps as commits
+from ratchet.ledger.times import period_times, periods
+from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.operate.periods.incomplete import incomplete_txids
 from ratchet.operate.periods.restores import record_reclosing

@@ -8,9 +8,9 @@ from datetime import datetime
 from sqlalchemy import ColumnElement, Connection, select
 
 from ratchet.ledger.gaps import Gap, GapCause
-from ratchet.ledger.periods import CLOSE
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import period_events
+from ratchet.ledger.times.periods import CLOSE
 from ratchet.protocol import sink_gaps
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.txids import Txids

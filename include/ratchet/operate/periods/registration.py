@@ -8,7 +8,8 @@ from dataclasses import asdict, replace
 from sqlalchemy import Connection, exists, insert, select
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger import periods, schema
+from ratchet.ledger import schema
+from ratchet.ledger.times import periods
 from ratchet.ledger.transactions import lock_pipeline
 from ratchet.ledger.work import utc
 from ratchet.protocol.times.cutoffs import removal_advice

@@ -9,10 +9,11 @@ from typing import Any
 from sqlalchemy import ColumnElement, Connection, func, select
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger import periods, schema
+from ratchet.ledger import schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import PeriodState
 from ratchet.ledger.schema import period_events
+from ratchet.ledger.times import periods
 from ratchet.spec.pipeline import Pipeline
 
 _RESTORE = "restore"

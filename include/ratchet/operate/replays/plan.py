@@ -11,10 +11,10 @@ from sqlalchemy import Connection, func, select
 from ratchet.errors import IllegalMove, NotRevisable
 from ratchet.ledger import gaps
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import clause, counted
 from ratchet.operate.replays import replay

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from sqlalchemy.exc import DataError
 
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork
 from ratchet.operate.replays.candidates import Candidates

@@ -10,8 +10,8 @@ from sqlalchemy import Connection
 from ratchet.errors import IllegalMove, NotRevisable, Refused, ReplayLoss, TransformError
 from ratchet.ledger import letters
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.cutoff import LATE
 from ratchet.ledger.rows import Line, Transaction
+from ratchet.ledger.times.cutoff import LATE
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.protocol import row_limits

@@ -11,11 +11,11 @@ from sqlalchemy import ColumnElement, Connection, func, select
 from ratchet.errors import IllegalMove, NotRevisable
 from ratchet.ledger import history, schema
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
 from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import is_in, lock_pipeline, move, read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.snapshot.given_up import DISMISS, is_dismissed, is_given_up

@@ -13,7 +13,7 @@ from sqlalchemy import Connection
 
 from ratchet.formats.registry.collector import SchemaCollector
 from ratchet.formats.registry.kept import TransactionSchemas
-from ratchet.ledger import kept_schemas
+from ratchet.ledger.records import kept_schemas
 from ratchet.ledger.states import State
 from ratchet.ledger.topics import Topics
 from ratchet.protocol.revisions.applied import newest_whole

@@ -14,12 +14,13 @@ from sqlalchemy import ColumnElement, Connection, exists, func, select, true
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.errors import RatchetError
-from ratchet.ledger import kept, schema
+from ratchet.ledger import schema
 from ratchet.ledger.connection import Ledger, be_quick, bound
-from ratchet.ledger.event_ranges import Coverage, EventRange, widen
-from ratchet.ledger.period import Period
+from ratchet.ledger.records import kept
 from ratchet.ledger.requests import among
 from ratchet.ledger.schema import slices, time_ranges, transactions
+from ratchet.ledger.times.event_ranges import Coverage, EventRange, widen
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import counted

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from sqlalchemy import select
 
-from ratchet.ledger import record_erasures, schema
+from ratchet.ledger import schema
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.transactions import lock_pipeline
 from ratchet.ledger.work import Run
 from ratchet.operate.replays.replay import STEP

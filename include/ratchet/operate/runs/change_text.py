@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from datetime import date
 
-from ratchet.ledger.period import Period
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.work import counted
 from ratchet.sinks.row_changes import RowChanges
 from ratchet.values.txids import Txids

@@ -7,11 +7,11 @@ from datetime import UTC, datetime, timedelta
 
 from sqlalchemy import Connection, func, select
 
-from ratchet.ledger.period import Period
 from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import is_repair_row
 from ratchet.ledger.work import counted
 from ratchet.operate.effects import combined_changes

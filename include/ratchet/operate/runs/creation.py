@@ -11,10 +11,10 @@ from sqlalchemy import Connection, and_, func, select
 from ratchet.errors import NotRevisable
 from ratchet.ledger import requests, schema
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
 from ratchet.ledger.requests import Kind, Request
 from ratchet.ledger.rows import Line
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.operate.replays.replay import STEP

@@ -10,11 +10,11 @@ from sqlalchemy import Connection, func, or_, select
 
 from ratchet.ledger import letters, requests
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import Period
 from ratchet.ledger.requests import Request, among
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import events, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Run, clause, counted
 from ratchet.operate.effects import combined_changes

@@ -17,10 +17,10 @@ from sqlalchemy import func
 from ratchet.errors import Fenced, IllegalMove, RatchetError
 from ratchet.ledger import migrations, requests, schema
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import END_OF_TIME, Period
 from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import END_OF_TIME, Period
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.logs import get_logger

@@ -11,13 +11,13 @@ from datetime import UTC, datetime
 from sqlalchemy import Connection, select
 
 from ratchet.errors import GONE, RatchetError, RecordsLost, TombstonesLost, TopicChanged, UnknownTopic
-from ratchet.ledger import kept
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.period import END_OF_TIME, Period
+from ratchet.ledger.records import kept
 from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import END_OF_TIME, Period
 from ratchet.ledger.transactions import is_in, read_line
 from ratchet.ledger.work import clause
 from ratchet.protocol import halts

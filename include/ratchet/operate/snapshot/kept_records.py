@@ -10,7 +10,7 @@ from psycopg.errors import LockNotAvailable
 from sqlalchemy import Connection, text
 from sqlalchemy.exc import OperationalError
 
-from ratchet.ledger.kept import Totals
+from ratchet.ledger.records.kept import Totals
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import DELTA_SCHEMA
 from ratchet.ledger.work import counted

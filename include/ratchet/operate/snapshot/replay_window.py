@@ -9,7 +9,7 @@ from itertools import pairwise
 
 from sqlalchemy import Connection
 
-from ratchet.ledger import kept, record_erasures
+from ratchet.ledger.records import kept, record_erasures
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.attention import is_compacted
 from ratchet.operate.snapshot import kept_records

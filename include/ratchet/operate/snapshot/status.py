@@ -10,8 +10,9 @@ from enum import StrEnum
 import sqlalchemy as sa
 from sqlalchemy import Connection, func, select, true
 
-from ratchet.ledger import history, record_erasures, steps
+from ratchet.ledger import history, steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.refusals import Refusal
 from ratchet.ledger.rows import DestinationRow, Line, Pause, Replay, Transaction
 from ratchet.ledger.schema import events, heads, pipelines, ranges, slices, targets, topics, transactions

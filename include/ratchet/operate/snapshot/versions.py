@@ -9,10 +9,10 @@ from zoneinfo import ZoneInfo
 
 from sqlalchemy import Connection, func, select
 
-from ratchet.ledger.event_ranges import Coverage
 from ratchet.ledger.requests import is_selected
 from ratchet.ledger.schema import event_ranges, time_ranges, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.event_ranges import Coverage
 from ratchet.ledger.transactions import is_repair_row, read_line
 from ratchet.ledger.work import counted
 from ratchet.protocol import sink_gaps

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 from sqlalchemy import Connection
 
 from ratchet.errors import KeptRecordsDamaged
-from ratchet.ledger import kept, kept_schemas
 from ratchet.ledger.faults import Faults
+from ratchet.ledger.records import kept, kept_schemas
 from ratchet.sinks.port import Check
 from ratchet.source.kept import reader
 

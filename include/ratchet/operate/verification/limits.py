@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ratchet.ledger.cutoff import LATE
 from ratchet.ledger.row_limits import RowLimits
 from ratchet.ledger.rows import Transaction
+from ratchet.ledger.times.cutoff import LATE
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.spec.pipeline import Pipeline
 

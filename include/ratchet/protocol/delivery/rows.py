@@ -12,9 +12,10 @@ from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.direct import Staged
 from ratchet.destinations.port import Destination, Mark
 from ratchet.errors import StageMismatch
-from ratchet.ledger import destination_gaps, record_erasures, schema, steps
+from ratchet.ledger import destination_gaps, schema, steps
 from ratchet.ledger.connection import driver_of
 from ratchet.ledger.gaps import GapCause
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.refusals import Skip
 from ratchet.ledger.rows import DestinationRow, Line, StepRow, Transaction
 from ratchet.ledger.schema import slices, transactions

@@ -8,10 +8,11 @@ from dataclasses import dataclass
 from sqlalchemy import Connection
 
 from ratchet.destinations import row_ids
-from ratchet.ledger import destination_gaps, record_erasures, steps
+from ratchet.ledger import destination_gaps, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.gaps import Gap, GapCause
-from ratchet.ledger.record_erasures import NO_TRANSACTION, Entry
+from ratchet.ledger.records import record_erasures
+from ratchet.ledger.records.record_erasures import NO_TRANSACTION, Entry
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.transactions import lock_pipeline, lock_rows, read_line
 from ratchet.ledger.work import counted

@@ -7,8 +7,9 @@ from collections.abc import Sequence
 from sqlalchemy import Connection, select
 
 from ratchet.errors import StageMismatch
-from ratchet.ledger import kept, kept_schemas, writers
-from ratchet.ledger.manifest import Contents, Manifest
+from ratchet.ledger import writers
+from ratchet.ledger.records import kept, kept_schemas
+from ratchet.ledger.records.manifest import Contents, Manifest
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import slices
 from ratchet.ledger.work import SliceToken, Vote, counted

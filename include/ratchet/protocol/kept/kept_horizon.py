@@ -9,8 +9,8 @@ from datetime import timedelta
 
 from sqlalchemy import Connection, func, select
 
-from ratchet.ledger import kept_copies
-from ratchet.ledger.kept_copies import Progress
+from ratchet.ledger.records import kept_copies
+from ratchet.ledger.records.kept_copies import Progress
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import kept_manifests, transactions
 from ratchet.sinks.lookup import all_sinks_of

@@ -9,8 +9,8 @@ from typing import Any
 from sqlalchemy import BigInteger, Connection, Select, func, literal, select, tuple_
 from sqlalchemy.dialects.postgresql import ARRAY
 
-from ratchet.ledger import record_erasures
-from ratchet.ledger.record_erasures import References
+from ratchet.ledger.records import record_erasures
+from ratchet.ledger.records.record_erasures import References
 from ratchet.ledger.requests import among
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.keyed import Keyed

@@ -11,7 +11,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Executable, Row, Select, bindparam, func, select
 
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State

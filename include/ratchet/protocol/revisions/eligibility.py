@@ -9,8 +9,9 @@ from enum import Enum
 from sqlalchemy import Connection, Executable, func, select
 
 from ratchet.errors import NotRevisable, RecordsLost, ReplayLoss, TopicChanged
-from ratchet.ledger import letters, record_erasures, steps
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger import letters, steps
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import events, ranges, slices, transactions

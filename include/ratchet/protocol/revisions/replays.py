@@ -10,12 +10,12 @@ from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.errors import NotRevisable
 from ratchet.ledger import history
-from ratchet.ledger.cutoff import LATE
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.requests import among, within
 from ratchet.ledger.rows import Line, Replay, Transaction
 from ratchet.ledger.schema import replays, requests, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.cutoff import LATE
 from ratchet.ledger.transactions import is_newest, is_unfinished, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.protocol.kept import offline

@@ -10,7 +10,7 @@ from hashlib import sha256
 
 from sqlalchemy import Connection, select
 
-from ratchet.ledger import record_erasures
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State

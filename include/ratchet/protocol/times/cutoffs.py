@@ -8,11 +8,11 @@ from functools import partial
 from sqlalchemy import Connection, func, select, update
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger import period_times, periods
-from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times import period_times, periods
+from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.transactions import is_repair_row
 from ratchet.protocol import sink_gaps
 from ratchet.protocol.times import event_times

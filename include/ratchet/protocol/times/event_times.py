@@ -20,11 +20,11 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects.postgresql import JSONB
 
-from ratchet.ledger.event_ranges import Coverage, EventRange, overlaps_period, spans_of, widen
-from ratchet.ledger.period import Period
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import event_ranges, slices, time_ranges, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.event_ranges import Coverage, EventRange, overlaps_period, spans_of, widen
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import is_repair_row
 from ratchet.spec.event_time import EventColumn
 from ratchet.spec.periods import Periods

@@ -7,13 +7,13 @@ from dataclasses import dataclass, field, replace
 from sqlalchemy import ColumnElement, Connection, Executable, and_, delete, exists, func, or_, select
 from sqlalchemy.dialects.postgresql import insert
 
-from ratchet.ledger.event_ranges import overlaps_period
-from ratchet.ledger.period import Period
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Line, Prune, Transaction
 from ratchet.ledger.schema import event_ranges, prunes, slices, time_ranges, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.event_ranges import overlaps_period
+from ratchet.ledger.times.time_range import Period
 from ratchet.protocol.times import event_times
 from ratchet.protocol.times.time_fields import TimeFields
 from ratchet.spec.event_time import EventColumn

@@ -13,9 +13,9 @@ from typing import Any, cast
 from sqlalchemy import ColumnElement, Connection, Executable, and_, case, exists, func, select, true, update
 from sqlalchemy.dialects.postgresql import insert
 
-from ratchet.ledger import record_erasures
 from ratchet.ledger.baseline import EVERY_TOPIC, Baseline, Commit, Routes
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import code_versions, slices, transactions
 from ratchet.ledger.states import State

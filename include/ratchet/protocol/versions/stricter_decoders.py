@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from sqlalchemy import Connection, Executable, func, or_, select
 
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State

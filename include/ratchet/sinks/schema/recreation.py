@@ -10,7 +10,7 @@ from psycopg import sql
 from sqlalchemy import Connection
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger.replication import set_full_identity
+from ratchet.ledger.database.replication import set_full_identity
 from ratchet.ledger.work import Relation
 from ratchet.sinks import catalog
 from ratchet.sinks.port import Sink

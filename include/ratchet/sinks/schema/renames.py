@@ -13,7 +13,7 @@ from psycopg import sql
 from sqlalchemy import Connection, Executable, select
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import targets, transactions
 from ratchet.ledger.states import State

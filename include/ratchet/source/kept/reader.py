@@ -14,8 +14,8 @@ from psycopg.errors import DataCorrupted
 from sqlalchemy import Connection
 
 from ratchet.errors import KeptRecordsDamaged
-from ratchet.ledger import kept
-from ratchet.ledger.manifest import Entry, Manifest
+from ratchet.ledger.records import kept
+from ratchet.ledger.records.manifest import Entry, Manifest
 from ratchet.ledger.work import OffsetRange, counted
 from ratchet.source.kept import codec
 

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 import pyarrow as pa
 
 from ratchet.errors import IncompleteRead
-from ratchet.ledger import kept
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.manifest import Manifest
+from ratchet.ledger.records import kept
+from ratchet.ledger.records.manifest import Manifest
 from ratchet.ledger.work import OffsetRange
 from ratchet.source.coalescing import coalesce
 from ratchet.source.kept import reader

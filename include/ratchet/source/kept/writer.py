@@ -11,8 +11,9 @@ import numpy as np
 import pyarrow as pa
 from sqlalchemy import Connection
 
-from ratchet.ledger import kept, writers
-from ratchet.ledger.manifest import Chunk, Contents, Entry, Manifest
+from ratchet.ledger import writers
+from ratchet.ledger.records import kept
+from ratchet.ledger.records.manifest import Chunk, Contents, Entry, Manifest
 from ratchet.source.kept import codec, reader
 from ratchet.source.port import SCHEMA
 

@@ -10,7 +10,7 @@ from ratchet.errors import ReplayLoss, SpecError
 from ratchet.formats.cloudevents import CloudEvents
 from ratchet.formats.fields import Field
 from ratchet.ledger.baseline import Baseline
-from ratchet.ledger.cutoff import LATE
+from ratchet.ledger.times.cutoff import LATE
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.spec.quoting import python_fragment, shell_word
 from ratchet.spec.source import DeclaredFormat

@@ -26,9 +26,9 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 
-from ratchet.ledger import kept_schemas, record_erasures
 from ratchet.ledger.connection import driver_of
-from ratchet.ledger.manifest import Chunk, Contents, Entry, Manifest
+from ratchet.ledger.records import kept_schemas, record_erasures
+from ratchet.ledger.records.manifest import Chunk, Contents, Entry, Manifest
 from ratchet.ledger.schema import SCHEMA, kept_chunks, kept_manifests
 from ratchet.values.txids import Txids
 

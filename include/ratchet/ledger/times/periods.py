@@ -11,11 +11,11 @@ from uuid import NAMESPACE_URL, uuid5
 
 from sqlalchemy import Connection, func, insert, select, update
 
-from ratchet.ledger import period_times
-from ratchet.ledger.cutoff import Cutoff
-from ratchet.ledger.period_times import ALL_TIMES, NO_START
 from ratchet.ledger.rows import PeriodState
 from ratchet.ledger.schema import period_events, periods, pipelines
+from ratchet.ledger.times import period_times
+from ratchet.ledger.times.cutoff import Cutoff
+from ratchet.ledger.times.period_times import ALL_TIMES, NO_START
 from ratchet.spec.calendar import Calendar
 from ratchet.values.time_spans import Spans, from_micros, to_micros
 from ratchet.values.txids import Txids

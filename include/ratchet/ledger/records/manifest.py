@@ -1,4 +1,4 @@
-"""The values that describe kept records. `ratchet.ledger.kept` stores them."""
+"""The values that describe kept records. `ratchet.ledger.records.kept` stores them."""
 
 from __future__ import annotations
 

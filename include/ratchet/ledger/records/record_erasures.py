@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import ColumnElement, Connection, Executable, exists, func, or_, select
 
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.schema import kept_manifests, pipelines
 from ratchet.ledger.schema import record_erasures as table
 from ratchet.values.txids import Txids

@@ -9,9 +9,9 @@ from sqlalchemy import ColumnElement, Connection, and_, cast, exists, select
 from sqlalchemy.dialects.postgresql import INT8MULTIRANGE
 from sqlalchemy.dialects.postgresql.ranges import MultiRange, Range
 
-from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.schema import heads, pipelines, slices, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.values.time_spans import Spans, merged, to_micros
 from ratchet.values.txids import Txids
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sqlalchemy import Connection, Executable, func, select
 
-from ratchet.ledger.prebuilt import Param, Prebuilt
+from ratchet.ledger.database.prebuilt import Param, Prebuilt
 
 
 def channel_of(pipeline: str) -> str:

@@ -13,8 +13,8 @@ import msgspec
 from sqlalchemy import Connection, func, select
 from sqlalchemy.dialects.postgresql import insert
 
-from ratchet.ledger import kept
-from ratchet.ledger.manifest import Contents
+from ratchet.ledger.records import kept
+from ratchet.ledger.records.manifest import Contents
 from ratchet.ledger.schema import kept_copies
 from ratchet.values.txids import Txids
 

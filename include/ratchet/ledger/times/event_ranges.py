@@ -14,8 +14,8 @@ from enum import StrEnum
 from sqlalchemy import ColumnElement, Connection, case, func
 from sqlalchemy.dialects.postgresql import Range, insert
 
-from ratchet.ledger.period import Period
 from ratchet.ledger.schema import event_ranges
+from ratchet.ledger.times.time_range import Period
 from ratchet.values.time_spans import Spans, from_micros, merged, to_micros
 
 

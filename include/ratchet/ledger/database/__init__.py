@@ -1,0 +1,1 @@
+"""Access to PostgreSQL, independent of the ledger's tables."""

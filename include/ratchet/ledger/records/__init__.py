@@ -1,0 +1,1 @@
+"""The tables of kept records and their erasures."""
