@@ -32,7 +32,7 @@ from ratchet.sinks.checksum import batch_checksum
 from ratchet.sinks.forms import canonicalize
 from ratchet.sinks.types import POSITION, sql_column
 from ratchet.source.coalescing import TARGET_BYTES
-from ratchet.spark.tally import Tally
+from ratchet.spark.execution.tally import Tally
 from ratchet.spec.source import DeclaredFormat
 from ratchet.testing.records import batch_of
 

@@ -23,7 +23,7 @@ from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.votes import cast_vote, take_try
 from ratchet.sinks.lookup import sinks_of
 from ratchet.source.offsets import TopicOffsets
-from ratchet.spark.intake import parts_of
+from ratchet.spark.execution.intake import parts_of
 from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.pipeline import DEAD_LETTERS
 

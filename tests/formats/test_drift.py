@@ -13,7 +13,7 @@ from msgspec import msgpack
 
 from ratchet import Append, Avro, CloudEvents, Csv, Debezium, Json, KafkaConnect, MessagePack, Pipeline, Protobuf, Topic
 from ratchet.formats.envelope import Envelope
-from ratchet.spark.tally import Tally
+from ratchet.spark.execution.tally import Tally
 from ratchet.testing import Record, run
 from ratchet.testing.records import batch_of
 

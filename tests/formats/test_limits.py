@@ -17,9 +17,9 @@ from ratchet.formats import envelope, measures
 from ratchet.ledger.topics import LineTopic, Topics, of_line
 from ratchet.source.fetch.arrow import Decoder
 from ratchet.source.fetch.batches import frames_of
-from ratchet.spark.intake import Intake
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.servers import Servers
-from ratchet.spark.tally import Tally
 from ratchet.testing.records import Record, batch_of
 from tests.source import batches
 from tests.source.decoding import CODECS, PLACE

@@ -9,8 +9,8 @@ import pytest
 from ratchet import Append, Pipeline, Topic
 from ratchet.errors import SpecError
 from ratchet.ledger.topics import Topics
-from ratchet.spark.decode import NO_ROW, Decoding, frame_schema
-from ratchet.spark.intake import Intake
+from ratchet.spark.execution.decode import NO_ROW, Decoding, frame_schema
+from ratchet.spark.execution.intake import Intake
 from ratchet.spark.servers import Servers
 
 from .lines import Lines

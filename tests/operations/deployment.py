@@ -43,8 +43,8 @@ from ratchet.protocol.fold import decide
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 from ratchet.source.offsets import TopicOffsets
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.servers import Servers as Connections
-from ratchet.spark.tally import Tally
 from ratchet.values.endpoint import Endpoint
 from tests.cursor_reader import CursorReaders
 from tests.mariadb import PASSWORD

@@ -16,7 +16,7 @@ from ratchet.protocol.delivery.deliver import Open
 from ratchet.protocol.times import event_times
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.writer import Into, Writer, vote_for
-from ratchet.spark.tally import Tally
+from ratchet.spark.execution.tally import Tally
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.testing.losses import check_losses
 from ratchet.testing.records import Record, batch_of

@@ -24,9 +24,9 @@ from ratchet.operate.runs.outcome import Outcome
 from ratchet.operate.snapshot.replay_window import replay_window
 from ratchet.protocol.kept import erasures
 from ratchet.sinks.writer import Into, Writer
-from ratchet.spark.intake import Intake
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.servers import Servers as Connections
-from ratchet.spark.tally import Tally
 from ratchet.testing import Record
 from tests.proof.kept_records import UNLIMITED, SimulatedKafka, batch_at, maintain_kept
 from tests.proof.witness.chunks import CHUNKS, ERASURES, positions_in

@@ -14,8 +14,8 @@ from ratchet.errors import NotRevisable, RatchetError, SpecError, TransformError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import Topics
 from ratchet.operate.snapshot.versions import summaries
-from ratchet.spark.intake import Intake
-from ratchet.spark.routing import NO_ROUTE
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.routing import NO_ROUTE
 from ratchet.spark.servers import Servers
 from ratchet.spec.periods import Periods
 from ratchet.testing import Endpoint, Record, check, run

@@ -8,7 +8,7 @@ import pytest
 from ratchet import Debezium, First, Json, KafkaConnect, Pipeline, Sql, Topic, Upsert
 from ratchet.operate import verify
 from ratchet.operate.migrate import migrate
-from ratchet.spark import intake
+from ratchet.spark.execution import intake
 from ratchet.spark.slice import recompute
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.formats.connect_records import change

@@ -17,10 +17,10 @@ from ratchet.operate.verify import recompute, verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.votes import cast_vote, take_try
-from ratchet.spark import worker_lane
+from ratchet.spark.execution import worker_lane
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.slice import NOTHING
 from ratchet.spark.slice import recompute as again
-from ratchet.spark.tally import Tally
 from tests.kafka.test_empty_fetches import silence
 from tests.source.topics import producer
 

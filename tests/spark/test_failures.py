@@ -38,8 +38,9 @@ from ratchet.errors import (
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
 from ratchet.source.kafka import Kafka
-from ratchet.spark import engine, record_cache
+from ratchet.spark import engine
 from ratchet.spark.engine import connect_session
+from ratchet.spark.execution import record_cache
 from ratchet.spark.servers import Servers
 from ratchet.spark.slice import run_slice
 from tests.spark.rig import SINK, Rig, address, content, every, numbered, spec_of

@@ -10,10 +10,10 @@ from ratchet import Accumulate, Append, Sql
 from ratchet.errors import TransformError
 from ratchet.operate.verify import recompute
 from ratchet.protocol.commit import commit
-from ratchet.spark import frame_lane, intake
 from ratchet.spark import slice as slices
 from ratchet.spark.batch_limits import batch_limits
-from ratchet.spark.record_cache import RecordCache
+from ratchet.spark.execution import frame_lane, intake
+from ratchet.spark.execution.record_cache import RecordCache
 
 from .rig import SINK, numbered, spec_of
 from .test_kept_records import kept_records, query, run

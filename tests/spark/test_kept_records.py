@@ -19,8 +19,8 @@ from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.process import process_slice
 from ratchet.source.kept import reader
-from ratchet.spark import intake
 from ratchet.spark import slice as slices
+from ratchet.spark.execution import intake
 from tests.source.topics import delete_topic
 
 from .compaction import Compacted, clean_often

@@ -7,7 +7,7 @@ import pytest
 
 from ratchet.dev.stack import CORES
 from ratchet.ledger.work import MOST_PARTS
-from ratchet.spark import intake
+from ratchet.spark.execution import intake
 from ratchet.spark.tasks import part_numbers
 
 from .rig import SINK, content, numbered, spec_of

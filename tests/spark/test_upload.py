@@ -24,7 +24,7 @@ from ratchet.dev.stack.stock import make_stock
 from ratchet.errors import EngineLost, SettingsError, TransformError
 from ratchet.protocol.commit import commit
 from ratchet.protocol.votes import cast_vote
-from ratchet.spark.archive import PYTHON
+from ratchet.spark.deployment.archive import PYTHON
 from ratchet.spark.engine import needs_upload, session_for
 from ratchet.spark.upload import uploader
 from ratchet.values.endpoint import Endpoint

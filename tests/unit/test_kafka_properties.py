@@ -9,7 +9,7 @@ from ratchet import Json, Topic
 from ratchet.errors import SettingsError
 from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.properties import client_settings, unfit_for_columnar
-from ratchet.spark.intake import spark_source_reason
+from ratchet.spark.execution.intake import spark_source_reason
 
 AT = {"bootstrap.servers": "a:9092,b:9092"}
 

@@ -48,7 +48,7 @@ def test_all_lines_of_a_persons_own_are_listed_for_a_log():
 
 def test_a_file_of_a_person_is_none_of_the_library_whatever_its_folder_is_called():
     assert is_of_library(own_code.__file__)
-    assert is_of_library("/opt/spark/python/ratchet/spark/worker_lane.py")
+    assert is_of_library("/opt/spark/python/ratchet/spark/execution/worker_lane.py")
     assert not is_of_library(THEIRS)
     assert not is_of_library("/home/me/ratchet/nothing.py")
 

@@ -16,8 +16,8 @@ from ratchet.commands import context as command
 from ratchet.dev.demo import project as demo_project
 from ratchet.dev.stack import CHECKOUT, addresses
 from ratchet.errors import SettingsError, SpecError, StackError
-from ratchet.spark.archive import Contents, contents_for
-from ratchet.spark.archive import write as write_archive
+from ratchet.spark.deployment.archive import Contents, contents_for
+from ratchet.spark.deployment.archive import write as write_archive
 from ratchet.spec.loading import load_pipelines
 
 pytestmark = pytest.mark.filterwarnings("ignore:GitWildMatchPattern:DeprecationWarning")  # raised inside Airflow

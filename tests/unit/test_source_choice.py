@@ -16,9 +16,9 @@ from ratchet.ledger.work import OffsetRange, SliceToken, SliceWork
 from ratchet.source.fetch.reader import ColumnarReading
 from ratchet.source.letters import Letters
 from ratchet.spark import slice as slices
-from ratchet.spark.intake import parts_of
+from ratchet.spark.execution.intake import parts_of
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.servers import Servers
-from ratchet.spark.tally import Tally
 from ratchet.testing.records import TIME
 
 USUAL = {"bootstrap.servers": "a:1"}

@@ -8,7 +8,7 @@ import pytest
 from ratchet import Accumulate, Debezium, First, Json, Periods, Pipeline, Sql, Topic, Upsert
 from ratchet.airflow import connections
 from ratchet.operate.project.spec_warnings import warnings_of
-from ratchet.spark.credentials import credential_warnings
+from ratchet.spark.deployment.credentials import credential_warnings
 from ratchet.values.ignored_settings import WARNINGS
 from tests.ledger.running import here
 

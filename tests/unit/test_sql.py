@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from ratchet import Accumulate, Append, Json, Pipeline, Sql, Topic
 from ratchet.airflow.factory import describe
 from ratchet.errors import SpecError
-from ratchet.spark.numbering import Numbering
+from ratchet.spark.execution.numbering import Numbering
 from ratchet.spec.functions import AGGREGATES
 from ratchet.spec.statement import statement_of
 from ratchet.transforms.kinds import Kind, kind_of

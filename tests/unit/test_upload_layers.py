@@ -7,7 +7,7 @@ import pytest
 
 from ratchet import Append, Iceberg, Json, Pipeline, Topic
 from ratchet.errors import OtherCode
-from ratchet.spark import archive
+from ratchet.spark.deployment import archive
 from ratchet.spark.upload.launcher import SUFFIX, install
 from ratchet.spark.upload.layers import Environment, Layer
 

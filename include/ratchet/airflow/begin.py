@@ -43,7 +43,7 @@ class BeginOperator(PipelineOperator):
         from ratchet.protocol import row_limits
         from ratchet.protocol.begin_result import Begun, Skip, Skipped
         from ratchet.source.kafka import Kafka
-        from ratchet.spark.intake import spark_source_reason
+        from ratchet.spark.execution.intake import spark_source_reason
 
         log = get_logger()
         run, params = run_of(context), context["params"]

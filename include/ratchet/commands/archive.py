@@ -18,8 +18,8 @@ def archive(
     ] = None,
 ) -> None:
     """Package ratchet, your specs and transforms, and their dependencies for Spark's --archives, without Airflow."""
-    from ratchet.spark.archive import PYTHON, contents_for, package_files, write
-    from ratchet.spark.credentials import credential_warnings
+    from ratchet.spark.deployment.archive import PYTHON, contents_for, package_files, write
+    from ratchet.spark.deployment.credentials import credential_warnings
     from ratchet.spec.loading import load_pipelines, none_found
 
     if not file.name.endswith((".tar.gz", ".tgz")):

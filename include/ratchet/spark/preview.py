@@ -14,8 +14,8 @@ from ratchet.ledger.work import OffsetRange, SliceWork
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.types import POSITION
 from ratchet.spark import slice as slices
-from ratchet.spark import worker_lane
-from ratchet.spark.intake import Intake, parts_of, spark_source_reason
+from ratchet.spark.execution import worker_lane
+from ratchet.spark.execution.intake import Intake, parts_of, spark_source_reason
 from ratchet.spark.output_checks import check_outputs
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline

@@ -17,8 +17,8 @@ from ratchet.source.interval import stamps_of
 from ratchet.source.kept import reader
 from ratchet.source.letters import Letters
 from ratchet.source.range_times import Owners, Times
-from ratchet.spark.event_times import event_spans
-from ratchet.spark.intake import Intake
+from ratchet.spark.execution.event_times import event_spans
+from ratchet.spark.execution.intake import Intake
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.endpoint import Endpoint

@@ -34,20 +34,20 @@ from ratchet.source.client_pool import ClientPool
 from ratchet.source.kafka import Kafka
 from ratchet.source.letters import letters_of
 from ratchet.source.offsets import KnownLogs
-from ratchet.spark import frame_lane, worker_lane
 from ratchet.spark.cores import cores_of
-from ratchet.spark.decode import decode, valid_rows
+from ratchet.spark.execution import frame_lane, worker_lane
+from ratchet.spark.execution.decode import decode, valid_rows
+from ratchet.spark.execution.intake import Intake, parts_of, spark_source_reason
+from ratchet.spark.execution.screening import screened
+from ratchet.spark.execution.statements import sql_errors
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.failure import explained
-from ratchet.spark.intake import Intake, parts_of, spark_source_reason
 from ratchet.spark.losses import report
 from ratchet.spark.losses.preview import tally_of
 from ratchet.spark.query_plan import QueryPlan
 from ratchet.spark.reader import read
 from ratchet.spark.result import rows_of
-from ratchet.spark.screening import screened
 from ratchet.spark.servers import Servers
-from ratchet.spark.statements import sql_errors
-from ratchet.spark.tally import Tally
 from ratchet.spark.tasks import part_numbers
 from ratchet.spark.writing import encoded, summed
 from ratchet.spec.columns import FieldPath

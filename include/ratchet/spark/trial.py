@@ -13,8 +13,8 @@ from ratchet.errors import SettingsError
 from ratchet.ledger.work import SliceWork
 from ratchet.source.letters import letters_of
 from ratchet.spark import slice as slices
-from ratchet.spark import worker_lane
-from ratchet.spark.intake import Intake, parts_of
+from ratchet.spark.execution import worker_lane
+from ratchet.spark.execution.intake import Intake, parts_of
 from ratchet.spark.losses import report
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline

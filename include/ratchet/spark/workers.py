@@ -28,7 +28,12 @@ from ratchet import patches
 from ratchet.spark.shipping.importer import IMPORTER
 from ratchet.spark.version_check import RELOADS
 
-LIBRARIES = ("pandas", "ratchet.spark.frame_lane", "ratchet.spark.worker_lane", "ratchet.source.fetch.reader")
+LIBRARIES = (
+    "pandas",
+    "ratchet.spark.execution.frame_lane",
+    "ratchet.spark.execution.worker_lane",
+    "ratchet.source.fetch.reader",
+)
 """The modules that nearly every task imports."""
 _RELOADABLE = ("ratchet.", "jobs.", "pipelines.", "ratchet_jobs.", "ratchet_pipelines.")
 """Packages whose code may change while a server runs, wherever they are installed."""

@@ -20,7 +20,7 @@ from ratchet.sinks.port import Sink
 from ratchet.sinks.types import ALL
 from ratchet.sinks.writer import Into, Writer, Written, check_own
 from ratchet.source.coalescing import coalesce
-from ratchet.spark.numbering import Numbering
+from ratchet.spark.execution.numbering import Numbering
 from ratchet.spark.tasks import collect
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding

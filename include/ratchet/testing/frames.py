@@ -12,13 +12,13 @@ from pyspark.sql.types import StructType
 
 from ratchet.extras import require
 from ratchet.sinks.lookup import sink_of
-from ratchet.spark import frame_lane
-from ratchet.spark.decode import good_fields
 from ratchet.spark.engine import SETTINGS
+from ratchet.spark.execution import frame_lane
+from ratchet.spark.execution.decode import good_fields
+from ratchet.spark.execution.statements import sql_errors
 from ratchet.spark.failure import explained
 from ratchet.spark.result import letters_of, rows_of
 from ratchet.spark.shipping.sender import sending_in_test
-from ratchet.spark.statements import sql_errors
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
 

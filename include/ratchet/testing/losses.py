@@ -8,7 +8,7 @@ import pyarrow as pa
 
 from ratchet.errors import ReplayLoss
 from ratchet.ledger.work import SliceWork
-from ratchet.spark.intake import Intake
+from ratchet.spark.execution.intake import Intake
 from ratchet.spark.losses import report
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline

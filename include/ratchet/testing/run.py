@@ -23,11 +23,11 @@ from ratchet.sinks.lookup import all_sinks_of, sink_of, sinks_of, totals_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.sinks.writer import check_own
-from ratchet.spark.event_times import date_zones
-from ratchet.spark.intake import Intake
-from ratchet.spark.late import reject_late
+from ratchet.spark.execution.event_times import date_zones
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.late import reject_late
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.servers import Servers
-from ratchet.spark.tally import Tally
 from ratchet.spec.columns import Column
 from ratchet.spec.key_rule import may_merge_times
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline

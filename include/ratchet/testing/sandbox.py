@@ -46,10 +46,10 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.writer import Into, Writer, vote_for
 from ratchet.source.letters import letters_of
 from ratchet.source.offsets import TopicOffsets
-from ratchet.spark.intake import Intake
-from ratchet.spark.kept_schemas import with_kept_schemas
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.kept_schemas import with_kept_schemas
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.servers import Servers
-from ratchet.spark.tally import Tally
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.routes import Route
 from ratchet.testing.losses import check_losses

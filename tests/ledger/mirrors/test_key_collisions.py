@@ -27,9 +27,9 @@ from ratchet import (
 from ratchet.errors import Refused
 from ratchet.formats.envelope import Envelope
 from ratchet.ledger.topics import Topics
-from ratchet.spark.intake import Intake
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.servers import Servers
-from ratchet.spark.tally import Tally
 from ratchet.testing import Record, Sandbox
 from ratchet.testing.records import batch_of
 from ratchet.values.sightings import Kind

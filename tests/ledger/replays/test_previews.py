@@ -17,7 +17,7 @@ from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.replays.impact import describe, summarize
 from ratchet.operate.replays.preview import preview
 from ratchet.sinks.lookup import sinks_of
-from ratchet.spark.tally import Tally
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.writing import Encoding
 from ratchet.testing import Sandbox
 from ratchet.testing.run import outputs_of

@@ -35,7 +35,7 @@ from ratchet.operate.verify import verify
 from ratchet.protocol.compact import compact
 from ratchet.sinks.binary import encoder_of
 from ratchet.sinks.lookup import sinks_of
-from ratchet.spark.tally import Tally
+from ratchet.spark.execution.tally import Tally
 from ratchet.testing import Record, Sandbox
 from ratchet.testing.run import outputs_of
 from ratchet.values.endpoint import Endpoint

@@ -38,10 +38,10 @@ import pyarrow as pa
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange, SliceWork
 from ratchet.source.letters import Letters
-from ratchet.spark.decode import Decoding
-from ratchet.spark.intake import Intake
+from ratchet.spark.execution.decode import Decoding
+from ratchet.spark.execution.intake import Intake
 from ratchet.spark.servers import Servers
-from ratchet.spark.worker_lane import SinkRowsTask
+from ratchet.spark.execution.worker_lane import SinkRowsTask
 from tests.proof.points.lines.connect_1 import PIPELINE as spec
 
 topics, ranges = Topics.one("t"), (OffsetRange("t", 0, 0, 10),)
@@ -56,8 +56,8 @@ REUSED_FOR_REPLAYS = """
 from dataclasses import replace
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import SliceToken, SliceWork
-from ratchet.spark.decode import Decoding
-from ratchet.spark.intake import Intake
+from ratchet.spark.execution.decode import Decoding
+from ratchet.spark.execution.intake import Intake
 from ratchet.spark.servers import Servers
 from ratchet_points.points import point
 from tests.proof.points.lines.connect_1 import PIPELINE as spec

@@ -30,7 +30,7 @@ from ratchet.sinks.forms import normalize
 from ratchet.sinks.types import DELETED, POSITION, TXID
 from ratchet.sinks.upsert import Upsert
 from ratchet.source.kept import reader
-from ratchet.spark.intake import Intake
+from ratchet.spark.execution.intake import Intake
 from ratchet.spark.servers import Servers
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import Pipeline

@@ -17,7 +17,7 @@ from ratchet.formats.mapping import FormatMapping
 from ratchet.ledger.baseline import Commit
 from ratchet.ledger.work import SliceWork
 from ratchet.sinks.port import Sink
-from ratchet.spark.late import reject_late
+from ratchet.spark.execution.late import reject_late
 from ratchet.spark.losses import declarations, rejections, report
 from ratchet.spark.losses.changes import Changes
 from ratchet.spark.losses.positions import Position, positions_of, rows_at

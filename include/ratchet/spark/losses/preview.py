@@ -8,8 +8,8 @@ from dataclasses import dataclass
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
-from ratchet.spark.intake import Intake
-from ratchet.spark.tally import Tally
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import Pipeline

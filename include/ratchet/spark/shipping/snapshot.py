@@ -15,7 +15,7 @@ from typing import Any
 
 from pyspark import cloudpickle
 
-from ratchet.spark import archive, credentials
+from ratchet.spark.deployment import archive, credentials
 from ratchet.spec import code, project
 from ratchet.spec.data_files import CREDENTIAL_SUFFIXES
 from ratchet.spec.pipeline import Pipeline

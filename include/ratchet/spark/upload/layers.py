@@ -23,8 +23,8 @@ from pathlib import Path
 
 from ratchet.errors import OtherCode
 from ratchet.logs import get_logger
-from ratchet.spark import archive
-from ratchet.spark.credentials import credential_warnings
+from ratchet.spark.deployment import archive
+from ratchet.spark.deployment.credentials import credential_warnings
 from ratchet.spark.upload.launcher import UNUSED_SECONDS, folder_of
 from ratchet.spec import code, project
 from ratchet.spec.pipeline import Pipeline

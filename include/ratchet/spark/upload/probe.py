@@ -14,7 +14,7 @@ from pyspark.errors import PySparkException
 from pyspark.sql.types import StringType
 
 from ratchet.errors import SettingsError
-from ratchet.spark.archive import PYTHON
+from ratchet.spark.deployment.archive import PYTHON
 from ratchet.spark.sessions import Registry
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from pyspark.sql import types as spark
 
 from ratchet.formats.envelope import HIDDEN, Opened
 from ratchet.spark.data_types import data_type
-from ratchet.spark.intake import Intake
-from ratchet.spark.tally import Tally
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import Pipeline

@@ -24,9 +24,9 @@ from ratchet.ledger.work import Tag
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.writer import Into, Writer, Written
-from ratchet.spark.decode import frame_schema, good_fields
-from ratchet.spark.intake import Intake
-from ratchet.spark.tally import Tally
+from ratchet.spark.execution.decode import frame_schema, good_fields
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.tasks import collect
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding

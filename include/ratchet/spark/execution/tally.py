@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 from ratchet.formats.envelope import Opened
 from ratchet.ledger.records.manifest import Contents
 from ratchet.source.timestamps import clamped
-from ratchet.spark.event_times import event_spans, period_spans
+from ratchet.spark.execution.event_times import event_spans, period_spans
 from ratchet.spark.losses.report import Loss, combine_losses
 from ratchet.spec.event_time import EventColumn
 from ratchet.spec.periods import Periods

@@ -13,8 +13,8 @@ from pyspark.sql import functions as F
 
 from ratchet.errors import TransformError
 from ratchet.sinks.lookup import sink_of
+from ratchet.spark.execution.numbering import Numbering
 from ratchet.spark.failure import is_of_the_engine, said
-from ratchet.spark.numbering import Numbering
 from ratchet.spark.version_check import checked
 from ratchet.spec.functions import SUMS_BELONG_TO_SINKS
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline

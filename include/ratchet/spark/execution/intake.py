@@ -24,14 +24,14 @@ from ratchet.source.kept.writer import ChunkWriter
 from ratchet.source.letters import Letters
 from ratchet.source.port import Origin
 from ratchet.source.properties import check_for_spark, unfit_for_columnar
-from ratchet.spark.event_times import date_zones
-from ratchet.spark.kept_schemas import with_kept_schemas
-from ratchet.spark.late import reject_late
+from ratchet.spark.execution.event_times import date_zones
+from ratchet.spark.execution.kept_schemas import with_kept_schemas
+from ratchet.spark.execution.late import reject_late
+from ratchet.spark.execution.routing import reject_unrouted, split_by_topic
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.losses.comparison import Comparison
 from ratchet.spark.losses.stored import DeadLetters
-from ratchet.spark.routing import reject_unrouted, split_by_topic
 from ratchet.spark.servers import Servers
-from ratchet.spark.tally import Tally
 from ratchet.spark.truncated_keys import TruncatedKeys
 from ratchet.spec.event_time import EventColumn
 from ratchet.spec.key_rule import may_merge_times

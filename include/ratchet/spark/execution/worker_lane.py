@@ -19,8 +19,8 @@ from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.sinks.writer import Into, Writer, Written, vote_for
 from ratchet.spark.data_types import data_type
-from ratchet.spark.intake import Intake
-from ratchet.spark.tally import Tally
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.tasks import collect
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding

@@ -10,10 +10,10 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from ratchet.sinks.lookup import sink_of, sinks_of
-from ratchet.spark.decode import decode
-from ratchet.spark.intake import Intake
+from ratchet.spark.execution.decode import decode
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.statements import sql_errors
 from ratchet.spark.result import letters_of, rows_of
-from ratchet.spark.statements import sql_errors
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline

@@ -14,14 +14,14 @@ from ratchet.ledger.work import SinkVote, SliceWork
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.writer import Into, Written, vote_for
 from ratchet.spark.batch_limits import MAX_ROW_BYTES, batch_limits
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.record_cache import RECORD_GUARD, record_cache
+from ratchet.spark.execution.screening import reject
+from ratchet.spark.execution.statements import is_statement_error, needs_numbering, run_statements, sql_errors
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.failure import is_sparks
-from ratchet.spark.intake import Intake
 from ratchet.spark.query_plan import QueryPlan
-from ratchet.spark.record_cache import RECORD_GUARD, record_cache
 from ratchet.spark.result import letters_of, rows_of
-from ratchet.spark.screening import reject
-from ratchet.spark.statements import is_statement_error, needs_numbering, run_statements, sql_errors
-from ratchet.spark.tally import Tally
 from ratchet.spark.writing import CheckFailed, Writing, write
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql

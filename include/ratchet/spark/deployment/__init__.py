@@ -1,0 +1,1 @@
+"""The archive of code for Spark's executors, and the checks on it."""
