@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ratchet.airflow.note_text import pack
+from ratchet.airflow.reporting.note_text import pack
 from ratchet.airflow.run_launcher import SUMMARY
 from tests.until import until
 

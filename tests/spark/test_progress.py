@@ -7,10 +7,10 @@ import time
 import pytest
 from structlog.testing import capture_logs
 
-from ratchet.airflow import progress
 from ratchet.airflow.attend import attend
 from ratchet.airflow.connect import ConnectJob
-from ratchet.airflow.progress import log_progress, set_detail
+from ratchet.airflow.reporting import progress
+from ratchet.airflow.reporting.progress import log_progress, set_detail
 from ratchet.logs import progress_step
 from tests.until import until
 

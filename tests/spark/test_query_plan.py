@@ -5,7 +5,7 @@ from pyspark.sql import Window
 from pyspark.sql import functions as F
 from structlog.testing import capture_logs
 
-from ratchet.airflow.note_text import pack, render
+from ratchet.airflow.reporting.note_text import pack, render
 from ratchet.operate.runs.outcome import transform_warnings
 from ratchet.spark.query_plan import QueryPlan
 

@@ -7,8 +7,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from markdown_it import MarkdownIt
 
-from ratchet.airflow.note_text import pack, render
-from ratchet.airflow.notes import merged
+from ratchet.airflow.reporting.note_text import pack, render
+from ratchet.airflow.reporting.notes import merged
 
 PIECES = [*"`*_~\\<>[]()!#-+=|: \na", "``", "1.", "&lt;", "<b>", "[a]: b", "![](b)", "http://127.0.0.1/", "www.a.test"]
 TEXTS = st.lists(st.sampled_from(PIECES), min_size=1, max_size=20).map("".join).filter(str.strip)

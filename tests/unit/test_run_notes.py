@@ -14,7 +14,7 @@ from airflow.sdk.timezone import utcnow
 from sqlalchemy import create_engine, insert, select, update
 from sqlalchemy.orm import Session
 
-from ratchet.airflow import notes
+from ratchet.airflow.reporting import notes
 from ratchet.airflow.run_launcher import SUMMARY
 
 BEGIN = {"dag_id": "orders", "run_id": "run", "task_id": "begin"}

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from pyspark.sql.connect.client import DefaultChannelBuilder
 
-from ratchet.airflow.spark_target import target_of
+from ratchet.airflow.config.spark_target import target_of
 from ratchet.errors import SettingsError
 
 

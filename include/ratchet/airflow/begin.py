@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 from airflow.sdk.exceptions import AirflowSkipException
 
-from ratchet.airflow import connections, halted
+from ratchet.airflow import connections
 from ratchet.airflow.another import start_another
 from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.periods import backfill_period, explicit_period, is_preview, requested_at, results_since
+from ratchet.airflow.reporting import halted
 from ratchet.airflow.run import activity, run_of, working_on
 from ratchet.airflow.run_launcher import BEGIN, REPLAY, is_follow_up
 from ratchet.errors import Halted
@@ -36,7 +37,7 @@ class BeginOperator(PipelineOperator):
 
     def execute(self, context: Any) -> list[dict[str, Any]]:
         from ratchet.airflow.bundles import check_bundle
-        from ratchet.airflow.summary import summarize
+        from ratchet.airflow.reporting.summary import summarize
         from ratchet.ledger.connection import Ledger
         from ratchet.operate.delivery import undelivered_totals
         from ratchet.operate.migration.key_inspection import inspect_keys
@@ -123,7 +124,7 @@ def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None
     period = dates or backfill_period(context, spec)
     if period is None or runner.has_own_request(requested_at(context), is_retry=context["ti"].try_number > 1):
         return
-    from ratchet.airflow.summary import summarize
+    from ratchet.airflow.reporting.summary import summarize
     from ratchet.operate.replays.time_scan import scan
     from ratchet.operate.runs.outcome import preview
 

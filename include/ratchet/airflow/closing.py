@@ -16,8 +16,8 @@ from airflow.sdk.exceptions import AirflowFailException, AirflowSkipException
 from ratchet.airflow import connections
 from ratchet.airflow.another import offsets_of
 from ratchet.airflow.maintenance import PASS_SECONDS
-from ratchet.airflow.outlets import GROUP
-from ratchet.airflow.progress import log_progress
+from ratchet.airflow.reporting.outlets import GROUP
+from ratchet.airflow.reporting.progress import log_progress
 from ratchet.airflow.run import START, withheld
 from ratchet.errors import Locked
 from ratchet.logs import about, get_logger, quiet_clients

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 from ratchet.airflow import connections
 from ratchet.airflow.another import offsets_of
 from ratchet.airflow.operator import PipelineOperator
-from ratchet.airflow.outlets import add_asset_events, alias_of
-from ratchet.airflow.progress import log_progress
+from ratchet.airflow.reporting.outlets import add_asset_events, alias_of
+from ratchet.airflow.reporting.progress import log_progress
 from ratchet.airflow.run import run_of, working_on
 from ratchet.errors import Fenced
 from ratchet.ledger.work import counted, name_of
@@ -41,7 +41,7 @@ class CommitOperator(PipelineOperator):
         self._commit(context, held=event["held"])
 
     def _commit(self, context: Any, *, held: bool) -> None:
-        from ratchet.airflow.asset_lock import hold_until_reported
+        from ratchet.airflow.reporting.asset_lock import hold_until_reported
         from ratchet.airflow.requests import announce, request_of
         from ratchet.airflow.trigger import TurnTrigger
         from ratchet.ledger.connection import Ledger

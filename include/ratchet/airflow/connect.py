@@ -6,7 +6,7 @@ import threading
 from functools import partial
 from typing import Any
 
-from ratchet.airflow.progress import report_spark_tasks
+from ratchet.airflow.reporting.progress import report_spark_tasks
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceWork
 from ratchet.logs import get_logger

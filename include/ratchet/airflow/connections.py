@@ -13,9 +13,9 @@ from urllib.parse import quote, urlsplit
 from airflow.sdk import Connection
 from airflow.sdk.exceptions import AirflowNotFoundException
 
-from ratchet.airflow import aws, postgres
-from ratchet.airflow.kafka_callbacks import check_callback
-from ratchet.airflow.spark_target import SparkTarget, target_of
+from ratchet.airflow.config import aws, postgres
+from ratchet.airflow.config.kafka_callbacks import check_callback
+from ratchet.airflow.config.spark_target import SparkTarget, target_of
 from ratchet.destinations.connections import GENERIC, ConnectionFields, ConnectionType
 from ratchet.errors import SettingsError
 from ratchet.source.config import configured

@@ -11,10 +11,11 @@ from zoneinfo import ZoneInfo
 
 from airflow.sdk import DAG, Asset, CronDataIntervalTimetable, Param, chain
 
-from ratchet.airflow import arguments, note_text
+from ratchet.airflow import arguments
 from ratchet.airflow.begin import BeginOperator
 from ratchet.airflow.commit import CommitOperator
 from ratchet.airflow.process import SLICE_NAME, ProcessOperator
+from ratchet.airflow.reporting import note_text
 from ratchet.airflow.run import DEFAULT_POOL, START
 from ratchet.airflow.run_launcher import BEGIN, PROCESS
 from ratchet.airflow.settle import SettleOperator

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from airflow.sdk import DAG, BaseOperator
 from airflow.sdk.exceptions import AirflowFailException
 
-from ratchet.airflow import connections, halted
-from ratchet.airflow.progress import log_progress
+from ratchet.airflow import connections
+from ratchet.airflow.reporting import halted
+from ratchet.airflow.reporting.progress import log_progress
 from ratchet.airflow.run import START, activity, has_ended, run_of, withheld
 from ratchet.airflow.run_launcher import CANCELLED, REPLAY, begins_to_come, run_id_for, start_run
 from ratchet.errors import BrokerUnreachable, GroupHasMembers, Locked, NotGranted, RatchetError, UnknownTopic

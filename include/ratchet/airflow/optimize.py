@@ -10,7 +10,7 @@ from airflow.sdk import DAG, BaseOperator
 from airflow.sdk.exceptions import AirflowFailException
 
 from ratchet.airflow import connections
-from ratchet.airflow.progress import log_progress
+from ratchet.airflow.reporting.progress import log_progress
 from ratchet.airflow.run import START, withheld
 from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
 from ratchet.logs import about, get_logger, quiet_clients

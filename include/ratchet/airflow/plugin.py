@@ -12,8 +12,9 @@ from typing import Any
 
 from airflow.plugins_manager import AirflowPlugin
 
-from ratchet.airflow import backfills, notes
+from ratchet.airflow import backfills
 from ratchet.airflow.preload import preload
+from ratchet.airflow.reporting import notes
 
 preload()
 

@@ -13,7 +13,7 @@ from ratchet.airflow import connections
 from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.connections import SparkTarget
 from ratchet.airflow.operator import PipelineOperator
-from ratchet.airflow.progress import log_progress
+from ratchet.airflow.reporting.progress import log_progress
 from ratchet.airflow.run import run_of, working_on
 from ratchet.ledger.work import counted
 from ratchet.logs import about, get_logger

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from airflow.sdk.exceptions import AirflowException, AirflowFailException, AirflowRuntimeError
 
-from ratchet.airflow.progress import log_progress
-from ratchet.airflow.task_errors import noting_errors
+from ratchet.airflow.reporting.progress import log_progress
+from ratchet.airflow.reporting.task_errors import noting_errors
 from ratchet.errors import RatchetError, is_retryable
 from ratchet.ledger.work import Run
 from ratchet.logs import about, get_logger, quiet_clients

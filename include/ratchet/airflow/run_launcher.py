@@ -6,7 +6,7 @@ import hashlib
 import re
 from typing import Any
 
-from ratchet.airflow.note_text import pack, render
+from ratchet.airflow.reporting.note_text import pack, render
 from ratchet.ledger.work import Run
 
 BEGIN = "begin"

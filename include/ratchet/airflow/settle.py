@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 from airflow.sdk.exceptions import AirflowFailException
 
-from ratchet.airflow import connections, halted
+from ratchet.airflow import connections
 from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.operator import PipelineOperator
+from ratchet.airflow.reporting import halted
+from ratchet.airflow.reporting.task_errors import noted_error
 from ratchet.airflow.run import run_of, working_on
-from ratchet.airflow.task_errors import noted_error
 from ratchet.ledger.states import State
 from ratchet.logs import about, get_logger
 
@@ -29,8 +30,8 @@ class SettleOperator(PipelineOperator):
     """
 
     def execute(self, context: Any) -> None:
+        from ratchet.airflow.reporting.summary import summarize
         from ratchet.airflow.requests import conclude, request_of
-        from ratchet.airflow.summary import summarize
         from ratchet.ledger.connection import Ledger
         from ratchet.ledger.transactions import read_transaction
         from ratchet.operate.runs.outcome import describe_commit, describe_failure

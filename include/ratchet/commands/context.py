@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from ratchet.airflow import settings
+from ratchet.airflow.config import settings
 from ratchet.commands.output import print_lines
 from ratchet.destinations.connections import ConnectionFields, ConnectionType
 from ratchet.errors import RatchetError, SettingsError

@@ -14,9 +14,9 @@ from airflow.sdk.exceptions import AirflowFailException
 
 from ratchet import Halt
 from ratchet.airflow import connections
-from ratchet.airflow import halted as calling
 from ratchet.airflow.begin import BeginOperator
 from ratchet.airflow.maintenance import Pass
+from ratchet.airflow.reporting import halted as calling
 from ratchet.airflow.settle import SettleOperator
 from ratchet.errors import DestinationRefused, LedgerUnreachable, NotRevisable, TransformError
 from ratchet.ledger import history

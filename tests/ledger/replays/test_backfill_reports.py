@@ -9,9 +9,9 @@ import pytest
 from markdown_it import MarkdownIt
 
 from ratchet import Append, Json, Topic
-from ratchet.airflow.note_text import pack
-from ratchet.airflow.notes import merged
-from ratchet.airflow.outlets import add_asset_events
+from ratchet.airflow.reporting.note_text import pack
+from ratchet.airflow.reporting.notes import merged
+from ratchet.airflow.reporting.outlets import add_asset_events
 from ratchet.errors import RatchetError
 from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import read_transaction

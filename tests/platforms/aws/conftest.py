@@ -2,7 +2,7 @@ import json
 
 import pytest
 
-from ratchet.airflow import aws
+from ratchet.airflow.config import aws
 from ratchet.ledger.database import iam
 
 from .cloud import Cloud

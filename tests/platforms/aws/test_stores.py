@@ -11,7 +11,8 @@ import pytest
 from pyarrow.fs import FileSelector
 
 from ratchet import Append, DeltaLake, Files, Iceberg, Json, Pipeline, Topic
-from ratchet.airflow import aws, connections
+from ratchet.airflow import connections
+from ratchet.airflow.config import aws
 from ratchet.destinations.port import Owner
 from ratchet.destinations.storage.errors import is_transient
 from ratchet.destinations.storage.store import ObjectStore

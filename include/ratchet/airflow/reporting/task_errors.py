@@ -9,7 +9,7 @@ from typing import Any
 from airflow.sdk import get_current_context
 from airflow.sdk.exceptions import AirflowFailException, AirflowSkipException
 
-from ratchet.airflow.note_text import pack
+from ratchet.airflow.reporting.note_text import pack
 from ratchet.airflow.run_launcher import SUMMARY
 from ratchet.errors import RatchetError
 

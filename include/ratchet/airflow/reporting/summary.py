@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from ratchet.airflow.bundles import describe_old_bundle
-from ratchet.airflow.note_text import pack
 from ratchet.airflow.periods import describe_skipped
+from ratchet.airflow.reporting.note_text import pack
 from ratchet.airflow.run_launcher import SUMMARY
 from ratchet.ledger.connection import Ledger
 from ratchet.logs import get_logger

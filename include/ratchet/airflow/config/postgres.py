@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 from urllib.parse import quote, urlencode
 
-from ratchet.airflow import aws
+from ratchet.airflow.config import aws
 from ratchet.destinations.connections import ConnectionFields
 from ratchet.errors import LedgerUnreachable, SettingsError
 from ratchet.extras import require

@@ -9,7 +9,7 @@ from typing import Any
 
 from airflow.listeners import hookimpl
 
-from ratchet.airflow.note_text import MAX_LENGTH, render
+from ratchet.airflow.reporting.note_text import MAX_LENGTH, render
 from ratchet.airflow.run_launcher import SUMMARY, is_pipeline_run
 
 _MARKER = "ratchet: "

@@ -1,0 +1,1 @@
+"""Converts Airflow's connections to the settings of ratchet's clients."""
