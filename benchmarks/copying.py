@@ -7,7 +7,7 @@ import pyarrow as pa
 from psycopg import sql
 
 from benchmarks.backlog import COLUMNS
-from ratchet.sinks.binary import encoder_of
+from ratchet.sinks.encoding.binary import encoder_of
 from ratchet.spec.columns import parse_columns
 
 

@@ -27,9 +27,9 @@ from ratchet.dev.stack import Stack
 from ratchet.formats.drift import DriftDetector, SamplingDecoder
 from ratchet.formats.envelope import Envelope
 from ratchet.ledger.connection import Ledger, driver_of
-from ratchet.sinks.binary import encoder_of
 from ratchet.sinks.checksum import batch_checksum
-from ratchet.sinks.forms import canonicalize
+from ratchet.sinks.encoding.binary import encoder_of
+from ratchet.sinks.encoding.forms import canonicalize
 from ratchet.sinks.types import POSITION, sql_column
 from ratchet.source.coalescing import TARGET_BYTES
 from ratchet.spark.execution.tally import Tally

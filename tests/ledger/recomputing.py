@@ -2,7 +2,7 @@
 
 from ratchet.operate.verify import recompute
 from ratchet.sinks.checksum import MODULUS, batch_checksum
-from ratchet.sinks.forms import normalize
+from ratchet.sinks.encoding.forms import normalize
 from ratchet.sinks.lookup import sink_of
 from ratchet.spark.execution.tally import Tally
 from ratchet.testing.run import outputs_of

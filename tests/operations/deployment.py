@@ -109,7 +109,7 @@ class Deployment(ExitStack):
             self.enter_context(patch(f"ratchet.{name}", value))
         if salt % 2:
             # Otherwise only large replays write hidden rows instead of a staging table.
-            self.enter_context(patch("ratchet.sinks.hidden.MIN_RECORDS", 0))
+            self.enter_context(patch("ratchet.sinks.revisions.hidden.MIN_RECORDS", 0))
         self._admin = self.enter_context(psycopg.connect(servers.postgres, autocommit=True))
         name = self._create_database()
         directory = Path(self.enter_context(TemporaryDirectory(dir=servers.directory)))

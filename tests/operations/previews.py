@@ -15,8 +15,8 @@ from ratchet.ledger.work import SliceWork
 from ratchet.operate.replays import diff as replay_diff
 from ratchet.operate.replays import plan as replay_plan
 from ratchet.operate.replays import release
-from ratchet.sinks.comparison import SinkDifference
 from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.revisions.comparison import SinkDifference
 from ratchet.spark.writing import Encoding
 from ratchet.spec.pipeline import DEAD_LETTERS
 

@@ -149,7 +149,7 @@ def test_commit_without_a_log_sends_all_keys(sandbox, out, monkeypatch, cause):
     out.detach(box)
     with monkeypatch.context() as patch:
         if cause == "earlier release":
-            patch.setattr("ratchet.sinks.changed_keys.COUNT", "unknown")
+            patch.setattr("ratchet.sinks.revisions.changed_keys.COUNT", "unknown")
         box.replay(1, rows(a=1, c=2))
     box.query("delete from ratchet.exchanged where changed")
     out.attach(box)

@@ -12,8 +12,8 @@ import pyarrow as pa
 import pytest
 from sqlalchemy.dialects import postgresql
 
-from ratchet.sinks import binary
-from ratchet.sinks.forms import written_schema
+from ratchet.sinks.encoding import binary
+from ratchet.sinks.encoding.forms import written_schema
 from ratchet.sinks.types import sql_type
 from ratchet.spec.columns import parse_columns
 from ratchet.spec.types import NAMED

@@ -17,8 +17,8 @@ from ratchet.ledger.row_limits import RowLimits
 from ratchet.ledger.topics import Topics
 from ratchet.operate.migrate import migrate
 from ratchet.protocol import row_limits
-from ratchet.sinks.binary import encoder_of, wire_batch
 from ratchet.sinks.checksum import batch_checksum
+from ratchet.sinks.encoding.binary import encoder_of, wire_batch
 from ratchet.transforms.screen import Screen
 from ratchet.values.arrow import arrow_type
 

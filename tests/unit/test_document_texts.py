@@ -8,7 +8,7 @@ from decimal import Decimal
 import pyarrow as pa
 import pytest
 
-from ratchet.sinks import forms
+from ratchet.sinks.encoding import forms
 from ratchet.spec.columns import parse_columns
 from ratchet.values.arrow import arrow_type
 from ratchet.values.document_texts import staged_texts

@@ -10,7 +10,7 @@ from ratchet import Append
 from ratchet.errors import TransformError
 from ratchet.ledger.topics import PER_TOPIC
 from ratchet.ledger.work import OffsetRange
-from ratchet.sinks.spans import outside_ranges
+from ratchet.sinks.encoding.spans import outside_ranges
 from ratchet.sinks.writer import check_own
 
 

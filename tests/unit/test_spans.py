@@ -7,7 +7,7 @@ import pyarrow as pa
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ratchet.sinks.spans import Span, are_disjoint, may_contain
+from ratchet.sinks.encoding.spans import Span, are_disjoint, may_contain
 
 positions = st.lists(st.tuples(st.integers(0, 2), st.integers(0, 9), st.integers(0, 2)), max_size=12)
 cuts = st.lists(st.integers(0, 12), max_size=3)
@@ -44,7 +44,7 @@ def test_span_contains_exactly_the_offsets_with_rows(rows, ends):
 
 
 def test_gaps_beyond_the_limit_may_contain_rows(monkeypatch):
-    monkeypatch.setattr("ratchet.sinks.spans.MAX_GAPS", 1)
+    monkeypatch.setattr("ratchet.sinks.encoding.spans.MAX_GAPS", 1)
     span = followed([(0, offset, 0) for offset in (0, 2, 4)], [2]).known[0]
     assert [offset for offset in range(6) if may_contain(np.array([offset]), *span)] == [0, 2, 3, 4]
 

@@ -10,7 +10,7 @@ from sqlalchemy.exc import IntegrityError
 from ratchet import Append, Json, Pipeline, Topic, cli
 from ratchet.errors import Refused
 from ratchet.formats.envelope import NO_KEY, TOMBSTONE
-from ratchet.sinks.comparison import Example
+from ratchet.sinks.revisions.comparison import Example
 from ratchet.values import unfit
 from ratchet.values.unfit import Unfit
 from ratchet.values.withheld import kept_out, named, place_of, postgres_said, record_error

@@ -16,7 +16,7 @@ from .test_sink_gaps import OLD_DEPLOYMENT
 @pytest.mark.all
 def test_replay_and_erase_after_an_upgrade(ledger_url, tmp_path, monkeypatch):
     python(extract(FORMAT_4, tmp_path, "include/ratchet"), "-c", OLD_DEPLOYMENT, ledger_url)
-    monkeypatch.setattr("ratchet.sinks.hidden.MIN_RECORDS", 0)
+    monkeypatch.setattr("ratchet.sinks.revisions.hidden.MIN_RECORDS", 0)
     sinks = [Append("plain", columns="id int"), Accumulate("totals", key="id int", count="n")]
     spec = Pipeline(name="shop", source=Topic("shop", value=Json("id int")), sinks=sinks, keep_records="forever")
     box, before_commits = Sandbox(spec), []

@@ -18,7 +18,7 @@ from ratchet.destinations import offset_groups, row_ids, streams
 from ratchet.errors import LedgerUnreachable, StageMismatch
 from ratchet.ledger.schema import DELTA_SCHEMA
 from ratchet.ledger.work import Relation, counted, name_of
-from ratchet.sinks.hidden import visible_sql
+from ratchet.sinks.revisions.hidden import visible_sql
 from ratchet.sinks.types import SENT, sql_type
 from ratchet.spec.columns import Column
 from ratchet.values.txids import Txids

@@ -13,7 +13,7 @@ from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import Claim, OffsetRange
 from ratchet.protocol import plan
 from ratchet.sinks.lookup import all_sinks_of
-from ratchet.sinks.row_changes import RowChanges, combine
+from ratchet.sinks.revisions.row_changes import RowChanges, combine
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
 

@@ -54,9 +54,10 @@ from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.times import cutoffs
 from ratchet.protocol.turns import waits_for
 from ratchet.protocol.versions import decoders, stricter_decoders
-from ratchet.sinks import exchanged, stage
+from ratchet.sinks import stage
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Applied, Delta, Sink, Taken, Touched
+from ratchet.sinks.revisions import exchanged
 from ratchet.sinks.schema import merge_rules
 from ratchet.spec.pipeline import Pipeline
 

@@ -17,9 +17,9 @@ from ratchet.ledger.transactions import lock_pipeline, lock_rows
 from ratchet.ledger.work import counted
 from ratchet.logs import progress_step
 from ratchet.protocol.kept.kept_horizon import unheld_until
-from ratchet.sinks import exchanged
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
+from ratchet.sinks.revisions import exchanged
 from ratchet.sinks.schema import validation
 from ratchet.spec.durations import capped
 from ratchet.spec.pipeline import Pipeline

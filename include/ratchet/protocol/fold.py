@@ -22,13 +22,14 @@ from ratchet.protocol.kept import keeping
 from ratchet.protocol.offsets.generations import window
 from ratchet.protocol.revisions.applied import voted_of
 from ratchet.protocol.votes import read_votes, rows_of
-from ratchet.sinks import exchanged, released, stage
+from ratchet.sinks import stage
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.dates import DateColumn
 from ratchet.sinks.lookup import date_column, sinks_of, totals_of
-from ratchet.sinks.measuring import Measurement
 from ratchet.sinks.port import Applied, Delta, Release, Sink, Taken, Touched
-from ratchet.sinks.row_changes import UNCHANGED, RowChanges
+from ratchet.sinks.revisions import exchanged, released
+from ratchet.sinks.revisions.measuring import Measurement
+from ratchet.sinks.revisions.row_changes import UNCHANGED, RowChanges
 from ratchet.sinks.schema import merge_rules, renames
 from ratchet.sinks.totals.update import TotalsUpdate, rows_if_damaged
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline

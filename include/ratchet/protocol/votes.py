@@ -36,9 +36,9 @@ from ratchet.protocol.prepare import Prepared, prepare_if_complete
 from ratchet.protocol.times import cutoffs
 from ratchet.protocol.versions import code_versions, key_exemptions
 from ratchet.sinks import delta, positions, stage
+from ratchet.sinks.encoding.spans import are_disjoint, may_contain
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Rows, Sink
-from ratchet.sinks.spans import are_disjoint, may_contain
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
 _GONE = "its written rows are missing"

@@ -10,11 +10,11 @@ from pydantic import Field, field_validator, model_validator
 from sqlalchemy import Connection, FromClause, Table, cast, func, select
 
 from ratchet.ledger.faults import Faults
-from ratchet.sinks import subtotals
 from ratchet.sinks.bulk_merge import Update
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.planning import make_room
 from ratchet.sinks.port import Check, Delta, Touched
+from ratchet.sinks.revisions import subtotals
 from ratchet.sinks.types import ALL, POSITION, TXID
 from ratchet.spec.columns import IDENTIFIER, Column, parse_columns
 from ratchet.spec.declaration import LONGEST_NAME, sink_columns
@@ -214,7 +214,7 @@ class Accumulate(Keyed, frozen=True):
     def uncombined(self, rows: pa.Table) -> pa.Table:
         import pyarrow as pa
 
-        from ratchet.sinks.forms import written_type
+        from ratchet.sinks.encoding.forms import written_type
         from ratchet.values.arrow import repeated
 
         values = [rows[c.name] for part in ("key", *PARTS) for c in self.columns_of(part)]

@@ -11,11 +11,12 @@ import sqlalchemy as sa
 from pydantic import Field, field_validator, model_validator
 from sqlalchemy import ColumnElement, Connection, FromClause, MetaData, Table, delete
 
-from ratchet.sinks import declared_indexes, delta, hidden
+from ratchet.sinks import declared_indexes, delta
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.direct import Direct
 from ratchet.sinks.planning import by_index
 from ratchet.sinks.port import Applied, Delta, Sink, Taken, Touched
+from ratchet.sinks.revisions import hidden
 from ratchet.sinks.storage import with_storage_parameters
 from ratchet.sinks.types import POSITION
 from ratchet.sinks.user_table import Copied, target_table

@@ -13,11 +13,13 @@ from sqlalchemy.dialects.postgresql import ARRAY
 
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.work import OffsetRange, counted
-from ratchet.sinks import catalog, delta, erasures, measuring, narrowing, released, retention
+from ratchet.sinks import catalog, delta, erasures, retention
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.checksum import MODULUS, row_hash
+from ratchet.sinks.encoding import narrowing
 from ratchet.sinks.planning import by_index, pairs
 from ratchet.sinks.port import Applied, Check, Delta, Rows, Sink, Stretch, Taken, Touched, Voted
+from ratchet.sinks.revisions import measuring, released
 from ratchet.sinks.types import as_hashed, sql_type
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Type

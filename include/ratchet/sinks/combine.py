@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.errors import TransformError
-from ratchet.sinks.forms import written_schema
+from ratchet.sinks.encoding.forms import written_schema
 from ratchet.spec.columns import Column
 
 Measure = tuple[str, str, str]

@@ -30,12 +30,14 @@ from sqlalchemy.exc import IntegrityError
 from ratchet.errors import StageMismatch
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.work import counted
-from ratchet.sinks import bulk_merge, changed_keys, declared_indexes, delta, erasures, exchanged, fingerprints
+from ratchet.sinks import bulk_merge, declared_indexes, delta, erasures
 from ratchet.sinks.checksum import MODULUS, row_hash
+from ratchet.sinks.encoding import fingerprints
 from ratchet.sinks.key_search import KeySearch, addressed, in_deltas, is_among, without_index
 from ratchet.sinks.keys import count_rows, has_null, key_hash, matches_in, same_keys, temporary, txid_of_key
 from ratchet.sinks.planning import disabled_plans, in_index_order, make_room
 from ratchet.sinks.port import Applied, Check, Delta, Sink, Stretch, Taken, Touched, Voted
+from ratchet.sinks.revisions import changed_keys, exchanged
 from ratchet.sinks.storage import with_storage_parameters
 from ratchet.sinks.types import DELETED, TXID, as_hashed, sql_column, sql_name
 from ratchet.spec.columns import Column

@@ -13,7 +13,7 @@ from sqlalchemy import Connection, FromClause, Select, Table
 from ratchet.ledger.schema import DELTA_SCHEMA
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange, Relation
-from ratchet.sinks import released
+from ratchet.sinks.revisions import released
 from ratchet.sinks.types import SENT, SOURCE, TXID, WRITER
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.parts import DeclaredSink
@@ -21,7 +21,7 @@ from ratchet.spec.parts import DeclaredSink
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from ratchet.sinks.measuring import Measurement
+    from ratchet.sinks.revisions.measuring import Measurement
 
 Applied = dict[str, object]
 """What a commit notes of one sink: `rows`, `columns` as they were then, and `fingerprint` where there is a fold.

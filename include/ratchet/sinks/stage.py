@@ -19,8 +19,9 @@ from ratchet.ledger.database.replication import set_full_identity
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import STAGE_SCHEMA, stages
 from ratchet.ledger.work import Relation
-from ratchet.sinks import delta, hidden
+from ratchet.sinks import delta
 from ratchet.sinks.port import Sink
+from ratchet.sinks.revisions import hidden
 
 _INSERT = insert(stages)
 _MADE = select(stages.c.sink, stages.c.relation).filter_by(

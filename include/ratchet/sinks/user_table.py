@@ -9,9 +9,10 @@ from pydantic import field_validator
 from sqlalchemy import ColumnElement, Connection, MetaData, Table, case, delete, insert, literal
 
 from ratchet.ledger.topics import PER_TOPIC, Topics
-from ratchet.sinks import delta, measuring
+from ratchet.sinks import delta
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.port import Applied, Delta, Taken, Touched
+from ratchet.sinks.revisions import measuring
 from ratchet.sinks.types import POSITION, TXID, sql_column
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.declaration import sink_columns

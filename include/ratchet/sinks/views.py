@@ -11,8 +11,9 @@ from sqlalchemy import Connection
 
 from ratchet.errors import NotMigrated
 from ratchet.ledger.topics import PER_TOPIC
-from ratchet.sinks import catalog, hidden
+from ratchet.sinks import catalog
 from ratchet.sinks.port import Sink
+from ratchet.sinks.revisions import hidden
 
 _TOPIC = """
 (select jsonb_agg(t.topic order by slot)

@@ -26,13 +26,13 @@ from ratchet.ledger.fence import hold_try
 from ratchet.ledger.records import kept
 from ratchet.ledger.records.manifest import Chunk
 from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag, clause, counted
-from ratchet.sinks.binary import encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
+from ratchet.sinks.encoding.binary import encoder_of, wire_batch
+from ratchet.sinks.encoding.forms import canonicalize
+from ratchet.sinks.encoding.spans import Span, outside_ranges
 from ratchet.sinks.first import First
-from ratchet.sinks.forms import canonicalize
 from ratchet.sinks.port import Sink
 from ratchet.sinks.positions import PositionLog
-from ratchet.sinks.spans import Span, outside_ranges
 from ratchet.sinks.staging import Attempt, Staging, StagingWriter
 from ratchet.sinks.types import PIPELINE, SOURCE, TXID, WRITER
 from ratchet.sinks.upsert import Upsert

@@ -10,7 +10,7 @@ import pyarrow as pa
 from ratchet.errors import TransformError
 from ratchet.ledger.work import OffsetRange
 from ratchet.sinks.delta import duplicates_message, overlap_message
-from ratchet.sinks.forms import canonicalize
+from ratchet.sinks.encoding.forms import canonicalize
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import POSITION

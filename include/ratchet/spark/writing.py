@@ -13,9 +13,9 @@ from pyspark.sql import DataFrame
 from pyspark.sql.types import StringType, StructField, StructType
 
 from ratchet.ledger.work import OffsetRange, Tag
-from ratchet.sinks.binary import COPY_ENDS, encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
-from ratchet.sinks.forms import canonicalize
+from ratchet.sinks.encoding.binary import COPY_ENDS, encoder_of, wire_batch
+from ratchet.sinks.encoding.forms import canonicalize
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import ALL
 from ratchet.sinks.writer import Into, Writer, Written, check_own

@@ -18,7 +18,7 @@ from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import LineTopic, Topics, of_line
 from ratchet.ledger.work import OffsetRange, SliceWork
 from ratchet.protocol import row_limits
-from ratchet.sinks.forms import canonicalize
+from ratchet.sinks.encoding.forms import canonicalize
 from ratchet.sinks.lookup import all_sinks_of, sink_of, sinks_of, totals_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, POSITION

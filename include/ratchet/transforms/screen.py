@@ -15,7 +15,7 @@ from ratchet.destinations.stored_rules import restore_rule
 from ratchet.errors import BadRow, TransformError
 from ratchet.ledger.row_limits import RowLimit, RowLimits
 from ratchet.ledger.topics import Topics
-from ratchet.sinks.forms import normalize
+from ratchet.sinks.encoding.forms import normalize
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED

@@ -19,7 +19,7 @@ from ratchet.errors import RatchetError
 from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.delivery.deliver import no_connections
-from ratchet.sinks.forms import canonicalize
+from ratchet.sinks.encoding.forms import canonicalize
 from ratchet.sinks.lookup import sink_of
 
 from ..staging import SPEC, Log

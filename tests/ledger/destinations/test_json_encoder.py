@@ -13,8 +13,8 @@ from sqlalchemy.dialects.postgresql.base import PGDialect
 
 from ratchet.destinations import sql_encoding
 from ratchet.destinations.kafka.json_encoder import encode_key, encode_objects
-from ratchet.sinks.binary import encoder_of, wire_batch
-from ratchet.sinks.forms import canonicalize
+from ratchet.sinks.encoding.binary import encoder_of, wire_batch
+from ratchet.sinks.encoding.forms import canonicalize
 from ratchet.sinks.types import sql_type
 from ratchet.spec.columns import parse_columns
 from ratchet.spec.types import is_scalar

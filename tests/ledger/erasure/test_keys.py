@@ -154,7 +154,7 @@ def test_kept_tombstone_stays_replayable(open_box):
 
 def test_null_key_and_subtotals(open_box, monkeypatch):
     for name in ("FANOUT", "MIN_ROWS", "MIN_HEAD"):
-        monkeypatch.setattr(f"ratchet.sinks.subtotals.{name}", 2)
+        monkeypatch.setattr(f"ratchet.sinks.revisions.subtotals.{name}", 2)
     box = open_box(spec_of(Accumulate("totals", key="customer string, amount int", count="n")))
     for _ in range(5):
         box.commit([order(1, ALICE, None), order(2, BOB, None)])

@@ -104,7 +104,7 @@ def test_every_sink_and_destination(open_box):
 @pytest.mark.all
 def test_cached_subtotals(open_box, monkeypatch):
     for name in ("FANOUT", "MIN_ROWS", "MIN_HEAD"):
-        monkeypatch.setattr(f"ratchet.sinks.subtotals.{name}", 2)
+        monkeypatch.setattr(f"ratchet.sinks.revisions.subtotals.{name}", 2)
     box = open_box(spec_of(TOTALS))
     for number in range(6):
         box.commit([order(number, BOB), order(number, ALICE)])

@@ -9,7 +9,7 @@ from ratchet import Accumulate, Append, Debezium, First, Json, Pipeline, Table, 
 from ratchet.errors import NotMigrated
 from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.verification.destinations import tally
-from ratchet.sinks import fingerprints
+from ratchet.sinks.encoding import fingerprints
 from ratchet.sinks.schema.merge_rules import find_difference
 from ratchet.testing import Endpoint, Record, Sandbox
 

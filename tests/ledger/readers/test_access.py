@@ -12,7 +12,7 @@ from psycopg import sql
 from ratchet import Append
 from ratchet.dev.stack import Stack
 from ratchet.dev.stack.postgres import binary
-from ratchet.sinks import hidden
+from ratchet.sinks.revisions import hidden
 from ratchet.testing import sandbox
 from tests.ledger.retention.sandbox import COLUMNS, records, spec_of
 from tests.oldest.postgres import as_superuser

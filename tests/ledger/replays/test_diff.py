@@ -10,7 +10,7 @@ from ratchet import Append, Json, Pipeline, Topic
 from ratchet.operate.migrate import migrate
 from ratchet.operate.replays.diff import differences
 from ratchet.protocol.commit import commit
-from ratchet.sinks.binary import COPY_ENDS, encoder_of, wire_batch
+from ratchet.sinks.encoding.binary import COPY_ENDS, encoder_of, wire_batch
 from ratchet.sinks.lookup import sink_of
 from ratchet.values.arrow import arrow_type
 

@@ -10,7 +10,7 @@ from ratchet.protocol import orphans
 from ratchet.protocol.commit import commit
 from ratchet.protocol.delivery.rows import all_rows
 from ratchet.protocol.votes import take_try
-from ratchet.sinks import hidden
+from ratchet.sinks.revisions import hidden
 from tests.ledger.replays.test_backfills import AUDIT, Runs, declare, records
 
 TABLE = 'ratchet_delta."public.sales"'

@@ -12,7 +12,8 @@ import pytest
 
 from ratchet import Accumulate, First, Upsert
 from ratchet.protocol.compact import compact
-from ratchet.sinks import bulk_merge, subtotals
+from ratchet.sinks import bulk_merge
+from ratchet.sinks.revisions import subtotals
 from tests.ledger.retention.sandbox import OperatedSandbox, spec_of
 from tests.participants.readers import tuples
 

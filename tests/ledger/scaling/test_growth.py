@@ -58,7 +58,7 @@ def test_work_is_linear_in_the_records(measure, monkeypatch, name, case):
     """The statistics predate the transactions and their null keys, describe tiny tables, or are missing."""
     if case in ("bulk", "rare nulls"):
         monkeypatch.setattr("ratchet.sinks.bulk_merge.MIN_ROWS", N // 2)
-        monkeypatch.setattr("ratchet.sinks.hidden.MIN_RECORDS", N // 2)
+        monkeypatch.setattr("ratchet.sinks.revisions.hidden.MIN_RECORDS", N // 2)
     options = {"analyze": "" if case == "missing" else "analyze", "nulls": 0.002 if case == "rare nulls" else 0}
     small, large = (
         measure(name, 20 if case == "tiny" else size // 2, size, whole_tables=True, **options) for size in (N, 4 * N)

@@ -33,7 +33,7 @@ from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.replays.diff import differences
 from ratchet.operate.verify import verify
 from ratchet.protocol.compact import compact
-from ratchet.sinks.binary import encoder_of
+from ratchet.sinks.encoding.binary import encoder_of
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spark.execution.tally import Tally
 from ratchet.testing import Record, Sandbox

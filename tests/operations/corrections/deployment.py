@@ -59,7 +59,7 @@ class Deployment(Sandbox):
             stack.enter_context(shortcuts())
             stack.enter_context(patch.object(time_scan, "Kafka", lambda _: self.kafka()))
             if self._bulk:
-                stack.enter_context(patch("ratchet.sinks.hidden.MIN_RECORDS", 0))
+                stack.enter_context(patch("ratchet.sinks.revisions.hidden.MIN_RECORDS", 0))
                 stack.enter_context(patch("ratchet.sinks.bulk_merge.MIN_ROWS", 1))
             warehouse = stack.enter_context(sandbox._database(self._server))
             self._endpoints = {"warehouse": Endpoint(warehouse)}

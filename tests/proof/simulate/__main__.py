@@ -33,7 +33,7 @@ from psycopg import sql
 
 from ratchet.dev.stack import CHECKOUT, Stack
 from ratchet.dev.stack.server import die_with_parent
-from ratchet.sinks import hidden
+from ratchet.sinks.revisions import hidden
 from tests.proof.simulate.kept_machine import KeptMachine, keeps_records
 from tests.proof.simulate.machine import Machine
 from tests.proof.simulate.option_machine import machine_with_options

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from ratchet.ledger.requests import Request
     from ratchet.ledger.times.time_range import Period
     from ratchet.operate.effects import Effect, Effects
-    from ratchet.sinks.row_changes import RowChanges
+    from ratchet.sinks.revisions.row_changes import RowChanges
     from ratchet.spec.pipeline import Pipeline
 
 GROUP = "ratchet"

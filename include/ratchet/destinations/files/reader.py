@@ -21,7 +21,7 @@ from ratchet.destinations.partition_paths import partition_values
 from ratchet.destinations.reader import BATCH_BYTES, Reader, count_batches
 from ratchet.destinations.storage.parquet_batches import open_parquet, read_batches
 from ratchet.destinations.storage.volume import Volume, concurrently
-from ratchet.sinks.forms import canonicalize
+from ratchet.sinks.encoding.forms import canonicalize
 from ratchet.sinks.types import TXID
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Binary, Date, Json, String, Time, Timestamp, Type, Uuid, is_document

@@ -23,9 +23,9 @@ from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marke
 from ratchet.protocol.revisions.applied import newest_applied, voted_of
 from ratchet.sinks import erasures
 from ratchet.sinks.checksum import MODULUS
+from ratchet.sinks.encoding.stored_sums import RowLayout, Sums
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink, Voted
-from ratchet.sinks.stored_sums import RowLayout, Sums
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.pipeline import Pipeline
 

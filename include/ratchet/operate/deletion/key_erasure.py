@@ -19,11 +19,12 @@ from ratchet.operate.deletion.remaining_copies import RemainingCopy, kept_record
 from ratchet.protocol.kept import offline
 from ratchet.protocol.revisions.applied import last_committed, voted_of
 from ratchet.protocol.revisions.eligibility import Eligibility
-from ratchet.sinks import catalog, erasures, exchanged
+from ratchet.sinks import catalog, erasures
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.lookup import totals_of
-from ratchet.sinks.subtotals import LEVEL_STEP
+from ratchet.sinks.revisions import exchanged
+from ratchet.sinks.revisions.subtotals import LEVEL_STEP
 from ratchet.sinks.totals.update import recompute
 from ratchet.sinks.types import ALL, DELETED
 from ratchet.sinks.upsert import Upsert

@@ -25,8 +25,8 @@ from ratchet.operate.deletion.record_formats import branch_of
 from ratchet.operate.deletion.record_matcher import mask_of
 from ratchet.operate.deletion.record_search import Search
 from ratchet.operate.replays.schemas import endpoints_for
+from ratchet.sinks.encoding.forms import normalize
 from ratchet.sinks.first import First
-from ratchet.sinks.forms import normalize
 from ratchet.sinks.types import DELETED, POSITION, TXID
 from ratchet.sinks.upsert import Upsert
 from ratchet.source.kept import reader

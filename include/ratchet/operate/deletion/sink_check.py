@@ -24,12 +24,12 @@ from ratchet.operate.snapshot.versions import summaries
 from ratchet.protocol import sink_gaps
 from ratchet.protocol.kept.remaining_rows import LOCATION, at_locations, existing
 from ratchet.protocol.revisions.applied import voted_of
-from ratchet.sinks import comparison
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import key_hash
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
+from ratchet.sinks.revisions import comparison
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.values.txids import Txids

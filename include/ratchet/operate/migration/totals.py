@@ -10,8 +10,8 @@ from ratchet.ledger.schema import targets
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.operate.delivery import undelivered_totals
 from ratchet.protocol.revisions.applied import last_committed
-from ratchet.sinks.exchanged import sinks_with_destinations
 from ratchet.sinks.lookup import all_sinks_of, totals_of
+from ratchet.sinks.revisions.exchanged import sinks_with_destinations
 from ratchet.sinks.tables import Made
 from ratchet.sinks.totals.definitions import Rules, changed_tables
 from ratchet.sinks.totals.sink import DEFINITION

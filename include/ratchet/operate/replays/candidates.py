@@ -13,15 +13,15 @@ from typing import IO
 from sqlalchemy import Connection, Table
 
 from ratchet.errors import SettingsError
-from ratchet.sinks import comparison
-from ratchet.sinks.comparison import SinkDifference
 from ratchet.sinks.dates import DateColumn
-from ratchet.sinks.impact import ChangedRows, SinkImpact
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.lookup import all_sinks_of, date_column, sinks_of, totals_of
 from ratchet.sinks.planning import make_room
 from ratchet.sinks.port import Sink
-from ratchet.sinks.projection import Projection
+from ratchet.sinks.revisions import comparison
+from ratchet.sinks.revisions.comparison import SinkDifference
+from ratchet.sinks.revisions.impact import ChangedRows, SinkImpact
+from ratchet.sinks.revisions.projection import Projection
 from ratchet.spec.pipeline import Pipeline
 
 

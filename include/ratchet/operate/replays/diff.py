@@ -30,10 +30,10 @@ from ratchet.protocol.revisions.applied import newest_applied, newest_whole, vot
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.versions import code_versions
 from ratchet.protocol.votes import work_of
-from ratchet.sinks import comparison
-from ratchet.sinks.comparison import SinkDifference
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Sink
+from ratchet.sinks.revisions import comparison
+from ratchet.sinks.revisions.comparison import SinkDifference
 from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from ratchet.ledger.work import counted
-from ratchet.sinks.impact import DateImpact, SinkImpact, TotalImpact, TotalValue
+from ratchet.sinks.revisions.impact import DateImpact, SinkImpact, TotalImpact, TotalValue
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.values.spans import spans
 

@@ -22,7 +22,7 @@ from ratchet.operate.replays.impact import Impact
 from ratchet.protocol.failures import first_line
 from ratchet.protocol.kept.kept_horizon import merged_until
 from ratchet.sinks.dates import DateColumn
-from ratchet.sinks.impact import SinkImpact
+from ratchet.sinks.revisions.impact import SinkImpact
 from ratchet.spec.pipeline import Pipeline
 
 if TYPE_CHECKING:

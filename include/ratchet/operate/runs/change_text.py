@@ -7,7 +7,7 @@ from datetime import date
 
 from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.work import counted
-from ratchet.sinks.row_changes import RowChanges
+from ratchet.sinks.revisions.row_changes import RowChanges
 from ratchet.values.txids import Txids
 
 NOTE_RANGES = 6

@@ -37,7 +37,7 @@ from ratchet.protocol import claims
 from ratchet.protocol.failures import coded, last_code, last_error
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.times.time_ranges import has_range
-from ratchet.sinks.row_changes import RowChanges
+from ratchet.sinks.revisions.row_changes import RowChanges
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 

@@ -15,7 +15,7 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.protocol.delivery.rows import all_rows
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.port import Sink
-from ratchet.sinks.subtotals import LEVEL_STEP
+from ratchet.sinks.revisions.subtotals import LEVEL_STEP
 
 
 @dataclass(frozen=True)

@@ -28,8 +28,8 @@ from ratchet.operate.verification.reading import scan, source_lookup
 from ratchet.protocol.revisions.applied import voted
 from ratchet.sinks import retention
 from ratchet.sinks.checksum import MODULUS
-from ratchet.sinks.hidden import visible_sql
-from ratchet.sinks.stored_sums import Exclusion, RowLayout, Sums, row_hashes, sums_by_txid
+from ratchet.sinks.encoding.stored_sums import Exclusion, RowLayout, Sums, row_hashes, sums_by_txid
+from ratchet.sinks.revisions.hidden import visible_sql
 from ratchet.sinks.types import POSITION, SOURCE, TXID
 from ratchet.spec.columns import Column
 

@@ -22,8 +22,8 @@ from ratchet.operate.verification.reading import changed_after, foreign_rows, re
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.protocol.revisions.applied import voted
 from ratchet.sinks import retention
+from ratchet.sinks.encoding.stored_sums import Sums
 from ratchet.sinks.port import Check
-from ratchet.sinks.stored_sums import Sums
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.txids import Txids
 

@@ -23,8 +23,8 @@ from ratchet.protocol.delivery.rows import to_publish
 from ratchet.protocol.revisions.applied import voted
 from ratchet.sinks import erasures
 from ratchet.sinks.checksum import MODULUS
+from ratchet.sinks.encoding.stored_sums import RowLayout, Sums
 from ratchet.sinks.port import Check, Sink, Voted
-from ratchet.sinks.stored_sums import RowLayout, Sums
 from ratchet.sinks.types import POSITION, SOURCE
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import Pipeline

@@ -19,9 +19,9 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.delivery import undelivered_totals
 from ratchet.operate.verification.reading import UNREADABLE, changed_after
-from ratchet.sinks.hidden import visible_sql
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.port import Sink
+from ratchet.sinks.revisions.hidden import visible_sql
 from ratchet.sinks.totals.sink import Totals
 
 WAIT_SECONDS = 10.0

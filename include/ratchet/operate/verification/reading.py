@@ -18,8 +18,8 @@ from ratchet.destinations.storage.errors import summarize
 from ratchet.errors import DestinationRefused, RatchetError
 from ratchet.ledger import schema
 from ratchet.ledger.work import counted
+from ratchet.sinks.encoding.stored_sums import Exclusion, RowLayout, Sums, sums_by_txid
 from ratchet.sinks.port import Sink
-from ratchet.sinks.stored_sums import Exclusion, RowLayout, Sums, sums_by_txid
 from ratchet.spec.columns import Column
 
 UNREADABLE = "ratchet cannot read this kind of destination back"

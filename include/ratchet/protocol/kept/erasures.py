@@ -18,8 +18,9 @@ from ratchet.ledger.transactions import lock_pipeline, lock_rows, read_line
 from ratchet.ledger.work import counted
 from ratchet.protocol.kept import remaining_rows
 from ratchet.protocol.revisions import replays
-from ratchet.sinks import erasures, exchanged
+from ratchet.sinks import erasures
 from ratchet.sinks.lookup import totals_of
+from ratchet.sinks.revisions import exchanged
 from ratchet.sinks.schema import validation
 from ratchet.sinks.totals import key_log
 from ratchet.spec.pipeline import Pipeline

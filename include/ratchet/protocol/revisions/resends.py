@@ -6,9 +6,9 @@ from sqlalchemy import Connection, select
 
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.schema import transactions
-from ratchet.sinks import changed_keys, exchanged
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
+from ratchet.sinks.revisions import changed_keys, exchanged
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import command_for
 from ratchet.values.txids import Txids

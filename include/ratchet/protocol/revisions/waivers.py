@@ -17,7 +17,8 @@ from ratchet.ledger.states import State
 from ratchet.protocol.gate_kinds import Answer, Condition, MaxChange, MaxDeadLetters, Prepared
 from ratchet.protocol.revisions.applied import are_applied, newest_whole
 from ratchet.protocol.versions.code_versions import same_code
-from ratchet.sinks import delta, fingerprints
+from ratchet.sinks import delta
+from ratchet.sinks.encoding import fingerprints
 from ratchet.spec.columns import Column
 from ratchet.spec.parts import DeclaredGate
 

@@ -14,7 +14,7 @@ from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import count_rows, has_null, temporary
 from ratchet.sinks.planning import make_room, opaque
 from ratchet.sinks.port import Applied, Delta, Touched
-from ratchet.sinks.row_changes import RowChanges
+from ratchet.sinks.revisions.row_changes import RowChanges
 from ratchet.sinks.totals import key_log
 from ratchet.sinks.totals.sink import ROWS, Query, Totals, value_count
 from ratchet.sinks.types import ALL, TXID

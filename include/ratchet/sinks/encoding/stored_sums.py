@@ -13,9 +13,9 @@ from numpy.typing import NDArray
 
 from ratchet.errors import TransformError
 from ratchet.sinks.checksum import MODULUS, batch_hashes
-from ratchet.sinks.forms import canonicalize, written_type
+from ratchet.sinks.encoding.forms import canonicalize, written_type
 from ratchet.sinks.port import Voted
-from ratchet.sinks.released import decode_positions
+from ratchet.sinks.revisions.released import decode_positions
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.columns import Column
 from ratchet.spec.types import is_document

@@ -18,10 +18,10 @@ from sqlalchemy import ColumnElement, Connection, Delete, FromClause, Insert, Ta
 
 from ratchet.sinks import bulk_merge
 from ratchet.sinks.dates import DateColumn
-from ratchet.sinks.digests import row_digest
+from ratchet.sinks.encoding.digests import row_digest
 from ratchet.sinks.key_search import KeySearch
 from ratchet.sinks.planning import disabled_plans
-from ratchet.sinks.row_changes import RowChanges
+from ratchet.sinks.revisions.row_changes import RowChanges
 from ratchet.spec.columns import Column
 
 MAX_COUNTED = 100_000

@@ -9,12 +9,12 @@ import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, Table, func, select
 
 from ratchet.ledger.requests import among, is_selected
-from ratchet.sinks.comparison import with_c_collation
-from ratchet.sinks.impact import ChangedRows, saved
 from ratchet.sinks.key_search import KeySearch, in_deltas
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import count_rows, matches_in, txid_of_key
 from ratchet.sinks.planning import Query
+from ratchet.sinks.revisions.comparison import with_c_collation
+from ratchet.sinks.revisions.impact import ChangedRows, saved
 from ratchet.sinks.totals.sink import ROWS, Totals, value_count
 from ratchet.sinks.types import TXID
 

@@ -10,7 +10,7 @@ from uuid import UUID
 
 import pyarrow as pa
 
-from ratchet.sinks.copy_rows import encode_rows
+from ratchet.sinks.encoding.copy_rows import encode_rows
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Array, Time, Type, Uuid, is_document
 

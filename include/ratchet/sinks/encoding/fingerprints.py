@@ -14,7 +14,7 @@ from typing import Any
 import sqlalchemy as sa
 from sqlalchemy import FromClause, func
 
-from ratchet.sinks import narrowing
+from ratchet.sinks.encoding import narrowing
 from ratchet.sinks.keys import record_hash
 from ratchet.sinks.port import Voted
 from ratchet.spec.columns import Column

@@ -17,12 +17,12 @@ from ratchet.ledger.connection import driver_of
 from ratchet.ledger.work import counted
 from ratchet.sinks import catalog, delta
 from ratchet.sinks.append_only import Kept
-from ratchet.sinks.binary import COPY_BEGINS, COPY_ENDS
-from ratchet.sinks.impact import as_text
+from ratchet.sinks.encoding.binary import COPY_BEGINS, COPY_ENDS
 from ratchet.sinks.keys import temporary
 from ratchet.sinks.lookup import date_column
 from ratchet.sinks.planning import Query
 from ratchet.sinks.port import Sink, Voted
+from ratchet.sinks.revisions.impact import as_text
 from ratchet.sinks.types import sql_column
 from ratchet.sinks.writer import refusals_told
 from ratchet.spec.pipeline import Pipeline

@@ -6,9 +6,9 @@ from sqlalchemy import Connection, FromClause, Table, Text, cast, func, insert, 
 from sqlalchemy.types import LargeBinary
 
 from ratchet.ledger.work import Relation
-from ratchet.sinks import exchanged
 from ratchet.sinks.key_search import KeySearch
 from ratchet.sinks.keys import temporary
+from ratchet.sinks.revisions import exchanged
 
 COUNT = "changed_keys"
 """The number of logged keys in a commit's result. Commits of earlier releases lack it."""

@@ -19,9 +19,9 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import writers as registrations
 from ratchet.ledger.work import Relation
 from ratchet.sinks import delta
-from ratchet.sinks.measuring import Groups
 from ratchet.sinks.planning import by_index
 from ratchet.sinks.port import Delta, Sink
+from ratchet.sinks.revisions.measuring import Groups
 
 if TYPE_CHECKING:
     # Specs import this module, and DAG files must parse without the database driver.

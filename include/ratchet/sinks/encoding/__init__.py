@@ -1,0 +1,1 @@
+"""Encodes, normalizes and hashes the values of rows."""

@@ -1,0 +1,1 @@
+"""How a replay or release replaces a sink's rows, and how the change is measured."""
