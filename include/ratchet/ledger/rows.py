@@ -167,7 +167,7 @@ class Transaction(_Row):
     cutoff: Cutoff | None = None
     accept_loss: bool = False
     imports_hash: str | None = None
-    """None if an earlier release began the epoch. Compare it through `protocol.code_versions`."""
+    """None if an earlier release began the epoch. Compare it through `protocol.versions.code_versions`."""
     fills_gaps: bool = False
 
     @classmethod

@@ -86,7 +86,9 @@ def test_a_reused_spark_worker_counts_each_release_task_separately(ledger_url: s
     trace = Armoury(tmp_path).trace
     trace.touch()
     assert hooked(REUSED_WORKER, ledger_url, tmp_path, task) == 0
-    connect = Point("spark worker: spark.intake.Intake._part > source.letters.Letters.read: connect", "before")
+    connect = Point(
+        "spark worker: spark.execution.intake.Intake._part > source.letters.Letters.read: connect", "before"
+    )
     assert [passed.pipeline for passed in read_trace(trace) if passed.point == connect] == ["first", "second", "first"]
 
 

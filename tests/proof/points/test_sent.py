@@ -54,7 +54,7 @@ MERGED = (
     "commit: destinations.delta_lake.client.DeltaLakeClient._write > "
     "destinations.delta_lake.client.DeltaLakeClient._merge: MERGE a version"
 )
-KEPT = "commit: sinks.keyed.Keyed.replace > sinks.exchanged.note: INSERT ratchet.exchanged"
+KEPT = "commit: sinks.keyed.Keyed.replace > sinks.revisions.exchanged.note: INSERT ratchet.exchanged"
 TOUCHED = "commit: protocol.delivery.rows._puts > protocol.delivery.rows._keyed_commits: SELECT ratchet.slices"
 BEGUN = "begin: protocol.begin.begin > protocol.begin._begin: COMMIT #3"
 

@@ -8,11 +8,11 @@ import sys
 from types import FrameType
 
 _PLUMBING = {
-    "ledger.prebuilt.Prebuilt.__call__",
+    "ledger.database.prebuilt.Prebuilt.__call__",
     "ledger.connection.Ledger.begin",
     "ledger.connection.Ledger._begin",
     "ledger.connection.Ledger.snapshot",
-    "ledger.crowded.connect",
+    "ledger.database.crowded.connect",
 }
 """Through these goes everything; the functions that call them tell more."""
 _WORDS = re.compile(rb"\b(insert\s+into|update|delete\s+from)\s+(?!of\b)([\w.\"]+)", re.IGNORECASE)
