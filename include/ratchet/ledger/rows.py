@@ -19,7 +19,7 @@ from ratchet.ledger.work import Claim, name_of, turn_of
 
 @dataclass(frozen=True)
 class _Row:
-    """Fields are columns, in their order; tests/unit/test_rows.py holds the two equal."""
+    """Fields are columns, in their order; tests/unit/protocol/test_rows.py holds the two equal."""
 
     @classmethod
     def of(cls, row: RowMapping) -> Self:

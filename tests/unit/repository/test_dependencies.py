@@ -17,7 +17,7 @@ from ratchet.operate.doctor import topics
 from ratchet.operate.doctor.versions import SUPPORTED
 
 ENVIRONMENTS = ("oldest", "constraints", "newest")
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 EXTRAS = {name: [*map(Requirement, lines)] for name, lines in PROJECT["optional-dependencies"].items()}
 LOGINS = {"aws", "azure", "kerberos"}

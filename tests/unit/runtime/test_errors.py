@@ -14,7 +14,7 @@ from ratchet.cli import app, main
 from ratchet.error_catalog import EXPLAINED
 from ratchet.errors import RatchetError
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
+DOCS = Path(__file__).resolve().parents[3] / "docs"
 RAISED = [
     error
     for error in vars(errors).values()

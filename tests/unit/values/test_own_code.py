@@ -63,7 +63,7 @@ def test_what_a_transform_raises_has_its_line_and_of_a_private_pipeline_no_words
     spec = Pipeline(
         name="p",
         source=Topic("t", value=Json("a int")),
-        transform="tests.unit.test_own_code:transform",
+        transform="tests.unit.values.test_own_code:transform",
         sinks=[Append("r", columns="a int")],
         private=is_private,
     )
@@ -74,8 +74,8 @@ def test_what_a_transform_raises_has_its_line_and_of_a_private_pipeline_no_words
     said = raised(spec, caught)
     assert type(said) is TransformError
     if is_private:
-        assert str(said).endswith(f"transform raised KeyError at tests/unit/test_own_code.py:{line}")
+        assert str(said).endswith(f"transform raised KeyError at tests/unit/values/test_own_code.py:{line}")
     else:
-        assert str(said).endswith(f"transform raised KeyError: 'GBP' (tests/unit/test_own_code.py, line {line})")
+        assert str(said).endswith(f"transform raised KeyError: 'GBP' (tests/unit/values/test_own_code.py, line {line})")
     refused = Refused("not yet")
     assert (raised(spec, refused) is refused) == (not is_private)

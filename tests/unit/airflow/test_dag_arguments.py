@@ -17,8 +17,7 @@ from ratchet.airflow.factory import DEFAULT_POOL, PROCESS_POOL, make_dag
 from ratchet.cli import validate
 from ratchet.errors import SpecError
 from ratchet.spec.dag import DagArguments, TaskArguments
-
-from .test_docs import ROOT, blocks
+from tests.unit.test_docs import ROOT, blocks
 
 HERE = __name__
 LATE = DeadlineAlert(DeadlineReference.DAGRUN_QUEUED_AT, timedelta(hours=1), AsyncCallback(f"{HERE}.tell"))

@@ -10,7 +10,7 @@ from ratchet.operate.doctor import environment as surroundings
 from ratchet.operate.doctor.database import SECURITY_RELEASES, version_finding
 from ratchet.operate.doctor.finding import examine
 from ratchet.operate.doctor.versions import SUPPORTED, check_version
-from tests.unit.test_extras import DELTA, pipeline
+from tests.unit.runtime.test_extras import DELTA, pipeline
 
 
 @pytest.mark.parametrize(

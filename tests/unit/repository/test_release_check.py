@@ -16,7 +16,7 @@ from tests.proof.release.__main__ import INTERRUPTED, main
 from tests.proof.release.checks import CHECKS, Step
 from tests.proof.release.results import FILE, JOURNAL, git, load, save, source_hash
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 
 @pytest.fixture

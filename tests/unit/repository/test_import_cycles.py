@@ -4,7 +4,7 @@ import ast
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
-PACKAGE = Path(__file__).resolve().parents[2] / "include" / "ratchet"
+PACKAGE = Path(__file__).resolve().parents[3] / "include" / "ratchet"
 
 
 def imports_of(source, modules):

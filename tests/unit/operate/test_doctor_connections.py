@@ -10,8 +10,7 @@ from typer.testing import CliRunner
 
 from ratchet import cli
 from ratchet.commands import context
-
-from .test_lookups import spec_of
+from tests.unit.transforms.test_lookups import spec_of
 
 
 @pytest.mark.parametrize(("name", "severity"), [("rates", "ok"), ("other", "warning")])

@@ -10,9 +10,8 @@ from ratchet import cli
 from ratchet.dev.stack import CHECKOUT
 from ratchet.operate.project import scaffold
 from ratchet.operate.project.layout import Layout, starter_files
-
-from . import test_project
-from .test_project import spec
+from tests.unit.operate import test_project
+from tests.unit.operate.test_project import spec
 
 write = test_project.write
 

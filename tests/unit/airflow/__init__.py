@@ -1,0 +1,1 @@
+"""The DAGs, operators and connections of `ratchet.airflow`."""

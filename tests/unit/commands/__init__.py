@@ -1,0 +1,1 @@
+"""The help, input and output of `ratchet.commands`."""

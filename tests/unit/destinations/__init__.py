@@ -1,0 +1,1 @@
+"""The parts of `ratchet.destinations` that need no server."""

@@ -1,0 +1,1 @@
+"""The Pipelines page and the exporter, without a server."""

@@ -1,0 +1,1 @@
+"""Planning in `ratchet.protocol`, and the ledger's row types."""

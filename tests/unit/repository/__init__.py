@@ -1,0 +1,1 @@
+"""The checkout's dependencies, documentation, demo and test tools."""

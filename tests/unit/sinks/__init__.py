@@ -1,0 +1,1 @@
+"""How `ratchet.sinks` orders, combines and checks rows."""

@@ -1,0 +1,1 @@
+"""Kafka logins and readers of `ratchet.source`, without a broker."""

@@ -1,0 +1,1 @@
+"""The parts of `ratchet.spark` that need no Spark session."""

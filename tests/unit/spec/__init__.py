@@ -1,0 +1,1 @@
+"""Declarations and code hashes of `ratchet.spec`."""

@@ -1,0 +1,1 @@
+"""Transforms, their lookups and `ratchet.testing`."""
