@@ -20,17 +20,17 @@ from ratchet.operate.doctor.destinations import checks
 from ratchet.operate.verify import verify
 from ratchet.testing import Endpoint
 from tests.ledger.conftest import ratchet
-from tests.ledger.destinations import test_delta_paths as paths
-from tests.ledger.destinations import test_direct_erasures as erasures
-from tests.ledger.destinations import test_direct_losses as losses
-from tests.ledger.destinations import test_direct_writes as writes
-from tests.ledger.destinations import test_upkeep as upkeep
 from tests.ledger.destinations.conformance import Case, Conformance
 from tests.ledger.destinations.conftest import bare, log, pipeline
+from tests.ledger.destinations.delta import test_paths as paths
 from tests.ledger.destinations.direct import DeltaHome, DirectPipeline, FilesHome
+from tests.ledger.destinations.direct_sinks import test_erasures as erasures
+from tests.ledger.destinations.direct_sinks import test_losses as losses
+from tests.ledger.destinations.direct_sinks import test_writes as writes
+from tests.ledger.destinations.direct_sinks.test_erasures import erase
+from tests.ledger.destinations.lake_tables import test_upkeep as upkeep
+from tests.ledger.destinations.lake_tables.test_upkeep import command
 from tests.ledger.destinations.spark_log import compact_like_spark
-from tests.ledger.destinations.test_direct_erasures import erase
-from tests.ledger.destinations.test_upkeep import command
 from tests.participants.readers import tuples
 from tests.participants.test_verify_contents import ID, SIMPLE, compared, damaged, orders, spec_of, unchecked
 

@@ -1,0 +1,1 @@
+"""Sinks that Spark writes directly to a lake table."""

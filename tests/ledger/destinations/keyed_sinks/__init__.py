@@ -1,0 +1,1 @@
+"""Destinations of sinks with keys."""

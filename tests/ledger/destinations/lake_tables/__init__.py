@@ -1,0 +1,1 @@
+"""Behavior that Delta Lake and Iceberg destinations share."""

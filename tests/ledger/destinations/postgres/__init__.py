@@ -1,0 +1,1 @@
+"""Destinations in another PostgreSQL database."""
