@@ -24,9 +24,9 @@ SHARED_SERVERS = (
     SPARK,
     "tests/page",
     "tests/adoption",
-    "tests/backfill",
-    "tests/everyday",
-    "tests/history",
+    "tests/acceptance/backfill",
+    "tests/acceptance/everyday",
+    "tests/acceptance/history",
     "tests/upgrade",
 )
 """Packages whose modules share an expensive set-up, and therefore one process."""

@@ -20,7 +20,7 @@ from ratchet.airflow.periods import (
     whole_backfill,
 )
 from ratchet.errors import SettingsError, SpecError
-from tests.backfill.specs import spec
+from tests.acceptance.backfill.specs import spec
 
 
 @pytest.mark.parametrize(

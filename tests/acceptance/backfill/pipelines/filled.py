@@ -1,6 +1,5 @@
 from ratchet import Append, First, Json, Pipeline, Topic
-
-from ..specs import COLUMNS
+from tests.acceptance.backfill.specs import COLUMNS
 
 PIPELINE = Pipeline(
     name="filled",

@@ -1,5 +1,4 @@
 from ratchet import Arrivals
-
-from ..specs import spec
+from tests.acceptance.backfill.specs import spec
 
 PIPELINE = spec("arriving", runs=Arrivals(), max_records=20)

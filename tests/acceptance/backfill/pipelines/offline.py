@@ -1,3 +1,3 @@
-from ..specs import spec
+from tests.acceptance.backfill.specs import spec
 
 PIPELINE = spec("offline", schedule="@daily", keep_records="forever", max_records=60)

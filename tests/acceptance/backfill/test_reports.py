@@ -18,7 +18,7 @@ from playwright.sync_api import sync_playwright
 from ratchet.dev.stack import Stack
 from ratchet.dev.stack.airflow import BUSY_MACHINE
 from ratchet.operate.migrate import migrate
-from tests.history.project import Project
+from tests.acceptance.history.project import Project
 from tests.page.browsing import shot
 from tests.table_changes import POSITION, Changes, Layout, changes, parse_preview, read_tables
 from tests.until import until

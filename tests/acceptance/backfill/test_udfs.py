@@ -51,7 +51,7 @@ def test_retry_and_backfill(deployed, holds, servers):
         note = failure_note(pipeline, replay_from=str(DAYS[0]), replay_to=str(DAYS[0]))
     finally:
         (holds / "broken_import").unlink()
-    assert "NameError: a typo (tests/backfill/udfs.py, line 12)" in note and "automatically" in note
+    assert "NameError: a typo (tests/acceptance/backfill/udfs.py, line 12)" in note and "automatically" in note
 
 
 def test_backlog_and_backfill_with_spark_submit(deployed):

@@ -1,6 +1,5 @@
 from ratchet import Append, Json, Pipeline, Topic
-
-from .. import specs
+from tests.acceptance.backfill import specs
 
 COLUMNS = f"{specs.COLUMNS}, at timestamp"
 PIPELINE = Pipeline(

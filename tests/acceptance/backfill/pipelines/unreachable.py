@@ -1,3 +1,3 @@
-from ..specs import spec
+from tests.acceptance.backfill.specs import spec
 
 PIPELINE = spec("unreachable", lookups=["missing_rates"], max_failures=1)

@@ -5,8 +5,8 @@ import pytest
 from ratchet.dev.stack import Stack
 from ratchet.dev.stack.airflow import BUSY_MACHINE
 from ratchet.operate.migrate import migrate
+from tests.acceptance.backfill.git_project import DAG_FILE
 from tests.apicurio import Apicurio
-from tests.backfill.git_project import DAG_FILE
 
 from .project import Project
 

@@ -1,0 +1,3 @@
+from tests.acceptance.backfill.specs import spec
+
+PIPELINE = spec("upgraded", schedule="@daily")

@@ -1,3 +1,0 @@
-from ..specs import spec
-
-PIPELINE = spec("upgraded", schedule="@daily")
