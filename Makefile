@@ -13,10 +13,12 @@ unexport PYTHONDONTWRITEBYTECODE
 # Tests mostly wait for servers, so several processes save time. The servers of three processes need up to 7 GiB.
 PROCESSES ?= $(shell awk '/^MemTotal/ { print $$2 < 12000000 ? 1 : 3 }' /proc/meminfo)
 PARALLEL = -p tests.sidebyside -n $(PROCESSES) --dist loadscope --no-loadscope-reorder
+QUICK = -m "not slow and not all"
+SLOW = -m "slow and not all"
 # Show progress even when the output is piped.
 export PYTHONUNBUFFERED = 1
 
-.PHONY: help install demo down clean test test-deferred test-ledger-slow test-all test-locked release-check test-oldest test-constraints test-newest test-platforms test-unit model simulate operations faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
+.PHONY: help install demo down clean test test-slow test-deferred test-ledger-slow test-all test-locked release-check test-oldest test-constraints test-newest test-platforms test-unit model simulate operations faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
 
 help:  ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -32,14 +34,18 @@ down:  ## stop the demo's servers from another terminal
 clean: down  ## delete the demo's data
 	@rm -rf .state/demo && echo "deleted .state/demo"
 
-test: install .jars/store/.installed  ## run the default selection of tests, on embedded servers
-	@$(PY) -m pytest tests $(PARALLEL) --quick --deferred=skip
+test: install .jars/store/.installed  ## run the quick tests, on embedded servers
+	@$(PY) -m pytest tests $(PARALLEL) $(QUICK)
 
-test-deferred: install .jars/store/.installed  ## run the expensive tests in tests/deferred.toml, which `make test` leaves out
-	@$(PY) -m pytest tests $(PARALLEL) --quick --deferred=only
+test-slow: install .jars/store/.installed  ## run the tests marked slow, which `.ci/run` runs after `make test`
+	@$(PY) -m pytest tests $(PARALLEL) $(SLOW)
 
-test-ledger-slow: install .jars/store/.installed  ## run the slow ledger tests and a short simulation, which `make test` leaves out
-	@$(PY) -m pytest tests/proof/simulate/test_schedules.py tests/ledger $(PARALLEL) --slow
+# The two halves of test-slow.
+test-ledger-slow: install .jars/store/.installed
+	@$(PY) -m pytest tests/ledger tests/proof/simulate $(PARALLEL) $(SLOW)
+
+test-deferred: install .jars/store/.installed
+	@$(PY) -m pytest tests --ignore tests/ledger --ignore tests/proof/simulate $(PARALLEL) $(SLOW)
 
 test-all: install  ## run every test, or one part with PART=1/6; CONTRIBUTING.md lists the system packages it needs
 	@$(MAKE) -s -k -j1 test-locked $(if $(filter-out 1/%,$(PART)),,test-platforms)
@@ -66,23 +72,23 @@ test-locked: install .jars/store/.installed .jars/connect/.installed .jars/regis
 	  || { echo "test-all needs Redis, for Celery and an example; Debian: apt-get install redis-server" >&2; exit 1; }
 	@command -v docker-compose > /dev/null \
 	  || { echo "test-all needs docker-compose on PATH, but no Docker engine; conda-forge has it" >&2; exit 1; }
-	@$(PY) -m pytest tests $(PARALLEL) -m "all or not all" --ignore tests/platforms $(if $(PART),--part "$(PART)") \
+	@$(PY) -m pytest tests $(PARALLEL) -m "" --ignore tests/platforms $(if $(PART),--part "$(PART)") \
 	  $(if $(JOURNAL),-p tests.proof.release.journal --journal="$(JOURNAL)")
 
 release-check: install  ## run or resume all checks for a release, and print the table; CHECKS=test-all,model RETRY=1 TABLE=1
 	@exec $(PY) -m tests.proof.release $(if $(CHECKS),--checks "$(CHECKS)") $(if $(RETRY),--retry) $(if $(TABLE),--table)
 
 test-platforms: install  ## test cloud logins, stores and clusters on local servers and stand-ins; part of test-all
-	@$(PY) -m tests.constraints tests/platforms -m "all or not all"
+	@$(PY) -m tests.constraints tests/platforms -m ""
 
 test-constraints: install  ## run the format and acceptance tests under Airflow's constraints
-	@$(PY) -m tests.constraints $(PARALLEL) --quick
+	@$(PY) -m tests.constraints $(PARALLEL)
 
 test-newest: install  ## run the Spark and acceptance tests on the newest supported Python, Spark and pandas
-	@$(PY) -m tests.newest $(PARALLEL) --quick
+	@$(PY) -m tests.newest $(PARALLEL)
 
 test-oldest: install  ## run the ledger and acceptance tests on the oldest supported Airflow, Spark, SQLAlchemy and PostgreSQL
-	@$(PY) -m tests.oldest $(PARALLEL)
+	@$(PY) -m tests.oldest $(PARALLEL) $(QUICK)
 
 test-unit: install  ## run the unit tests, which need no servers
 	@$(PY) -m pytest tests/unit $(PARALLEL)

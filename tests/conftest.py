@@ -35,7 +35,7 @@ from ratchet.spec.pipeline import Pipeline
 from .databases import Databases
 from .statements import STATEMENTS
 
-pytest_plugins = ["tests.selection"]
+pytest_plugins = ["tests.tiers", "tests.durations"]
 
 MEMORY, ROOM = Path("/dev/shm"), 4 * 2**30
 """Where files are held in memory, and how many bytes must be free for a server to have its data there."""

@@ -3,42 +3,34 @@
 from __future__ import annotations
 
 import re
-import tomllib
 from argparse import ArgumentTypeError
-from collections.abc import Callable, Iterable
-from functools import cache
-from pathlib import Path, PurePath
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
 
 import pytest
 import pytest_timeout
 from xdist.scheduler import LoadScopeScheduling
 from xdist.workermanage import WorkerController
 
-from .selection import keep_only
+from .durations import expected_seconds, module_of
+from .tiers import tier_of
 from .until import DEADLINE_FACTOR
 
 FAULTS, ACCEPTANCE, SPARK = "tests/proof/faults", "tests/acceptance", "tests/spark"
 SHARED_SERVERS = (
     FAULTS,
+    *(f"{ACCEPTANCE}/{name}" for name in ("backfill", "everyday", "history")),
     ACCEPTANCE,
     SPARK,
     "tests/page",
     "tests/adoption",
-    "tests/acceptance/backfill",
-    "tests/acceptance/everyday",
-    "tests/acceptance/history",
     "tests/upgrade",
 )
-"""Packages whose modules share an expensive set-up, and therefore one process."""
+"""Packages whose modules share an expensive set-up, and therefore one process. The first match applies."""
 OWN_SERVERS = tuple(f"{ACCEPTANCE}/test_{name}.py" for name in ("bad_rows", "guide", "server", "tutorial"))
 """Modules of those packages that do not use the shared servers."""
 SHARES = {ACCEPTANCE: 2, SPARK: 3}
 """Packages that are too long for one part, and how many parts share them. Each starts the servers again."""
-SECONDS: dict[str, float] = tomllib.loads(Path(__file__).with_name("costs.toml").read_text())
-
-
-def module_of(nodeid: str) -> str:
-    return nodeid.partition("::")[0]
 
 
 def group_of(nodeid: str) -> str:
@@ -48,21 +40,32 @@ def group_of(nodeid: str) -> str:
     return next((package for package in SHARED_SERVERS if nodeid.startswith(f"{package}/")), module_of(nodeid))
 
 
-def cost(nodeids: Iterable[str]) -> float:
-    """Estimate how many seconds the tests occupy a process."""
-    return sum(_seconds_per_test(module_of(nodeid)) for nodeid in nodeids)
+def expected_durations(items: Iterable[pytest.Item]) -> dict[str, float]:
+    return {item.nodeid: expected_seconds(item.nodeid, tier_of(item)) for item in items}
 
 
-def split(nodeids: Iterable[str], count: int) -> list[list[str]]:
-    """Divide tests into `count` parts of similar cost. The order of `nodeids` does not affect the result."""
-    groups = grouped(sorted(nodeids), group_of)
+def split(seconds: Mapping[str, float], count: int) -> list[list[str]]:
+    """Divide tests into `count` parts of similar duration. The order of `seconds` does not affect the result."""
+
+    def cost(nodeids: list[str]) -> float:
+        return sum(map(seconds.__getitem__, nodeids))
+
+    def fill(parts: list[list[str]], groups: Iterable[list[str]]) -> None:
+        """Add each group, longest first, to the part that is shortest so far."""
+        costs = [cost(part) for part in parts]
+        for group in sorted(groups, key=cost, reverse=True):
+            shortest = costs.index(min(costs))
+            parts[shortest] += group
+            costs[shortest] += cost(group)
+
+    groups = grouped(sorted(seconds), group_of)
     # Fault tests mostly wait, so every part gets some to run beside the tests that need the processors.
     faults = groups.pop(FAULTS, [])
     parts = [faults[index::count] for index in range(count)]
     for package, number in SHARES.items():
-        modules = grouped(groups.pop(package, []), module_of)
-        _fill(sorted(parts, key=cost)[:number], modules.values())
-    return _fill(parts, groups.values())
+        fill(sorted(parts, key=cost)[:number], grouped(groups.pop(package, []), module_of).values())
+    fill(parts, groups.values())
+    return parts
 
 
 def parse_part(text: str) -> tuple[int, int]:
@@ -102,17 +105,16 @@ def pytest_timeout_set_timer(item: pytest.Item, settings: pytest_timeout.Setting
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Select the part, and start the longest groups first so that all processes end together."""
+    seconds = expected_durations(items)
     if part := config.getoption("part"):
         number, count = part
-        keep_only(config, items, set(split((item.nodeid for item in items), count)[number - 1]))
-    costs = {name: cost(group) for name, group in grouped((item.nodeid for item in items), group_of).items()}
+        selected = set(split(seconds, count)[number - 1])
+        config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in selected])
+        items[:] = [item for item in items if item.nodeid in selected]
+    costs: Counter[str] = Counter()
+    for item in items:
+        costs[group_of(item.nodeid)] += seconds[item.nodeid]
     items.sort(key=lambda item: (-costs[group_of(item.nodeid)], group_of(item.nodeid)))
-
-
-@cache
-def _seconds_per_test(module: str) -> float:
-    path = PurePath(module.removeprefix("tests/"))
-    return next(SECONDS[name] for name in map(str, (path, *path.parents)) if name in SECONDS)
 
 
 def grouped(nodeids: Iterable[str], key: Callable[[str], str]) -> dict[str, list[str]]:
@@ -120,13 +122,3 @@ def grouped(nodeids: Iterable[str], key: Callable[[str], str]) -> dict[str, list
     for nodeid in nodeids:
         groups.setdefault(key(nodeid), []).append(nodeid)
     return groups
-
-
-def _fill(parts: list[list[str]], groups: Iterable[list[str]]) -> list[list[str]]:
-    """Add each group, longest first, to the part that is shortest so far."""
-    costs = [cost(part) for part in parts]
-    for group in sorted(groups, key=cost, reverse=True):
-        shortest = costs.index(min(costs))
-        parts[shortest] += group
-        costs[shortest] += cost(group)
-    return parts

@@ -66,6 +66,7 @@ def test_a_later_interval_that_began_first_took_the_earlier_ones_and_they_name_i
     quiet.is_whole()
 
 
+@pytest.mark.all
 def test_a_run_without_an_interval_plans_nothing_and_finishes_what_is_abandoned(quiet: Line):
     publish(quiet, range(7, 8))
     run = quiet.trigger()
@@ -82,7 +83,7 @@ def test_a_run_without_an_interval_plans_nothing_and_finishes_what_is_abandoned(
     quiet.is_whole()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_backfill_after_a_cancelled_one_replays_what_was_committed_between_them(quiet: Line):
     publish(quiet, range(8, 9))
     quiet.backfill(month(8), month(8))

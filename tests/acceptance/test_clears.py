@@ -113,6 +113,7 @@ def test_clearing_some_tasks_of_a_committed_run_leaves_the_old_result(warm: Line
     warm.is_whole()
 
 
+@pytest.mark.all
 def test_clearing_a_run_that_processes_begins_again_under_a_new_claim(warm: Line):
     warm.publish(100)
     warm.hold()
@@ -146,7 +147,7 @@ def test_clearing_a_run_that_waits_for_its_turn_waits_again_and_processes_nothin
     warm.is_whole()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_the_note_ignores_the_summary_of_an_earlier_attempt(warm: Line):
     run = warm.trigger()
     assert warm.ended(run) == "success"

@@ -11,7 +11,7 @@ from tests.until import until
 
 from .line import Line
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.all, pytest.mark.timeout(300)]
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from tests.until import until
 
 from .line import Line
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.all, pytest.mark.timeout(300)]
 
 
 @pytest.mark.invariant("I10")

@@ -8,7 +8,7 @@ from tests.until import until
 
 from .line import Line
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.all, pytest.mark.timeout(300)]
 
 
 def test_a_run_marked_success_while_it_processes_is_red_and_finished_by_the_next(warm: Line):

@@ -50,6 +50,7 @@ def test_a_run_that_finds_nothing_skips_and_says_why(warm: Line):
     assert "no records are waiting" in warm.log(run, "begin")
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I3")
 def test_a_backlog_drains_by_itself_several_at_once_in_order(warm: Line):
     before = warm.head()
@@ -90,6 +91,7 @@ def test_a_killed_task_is_tried_again_by_its_own_run(warm: Line):
     warm.is_whole()
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I10")
 def test_a_run_that_is_failed_in_process_is_finished_by_the_next(warm: Line):
     warm.publish(100)
@@ -107,6 +109,7 @@ def test_a_run_that_is_failed_in_process_is_finished_by_the_next(warm: Line):
     warm.is_whole()
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I10")
 def test_the_work_of_a_run_that_airflow_does_not_have_is_adopted_when_its_lease_runs_out(warm: Line):
     warm.publish(100)
@@ -157,6 +160,7 @@ def test_a_run_that_is_lost_while_it_waits_is_finished_by_the_next_in_order(warm
     warm.is_whole()
 
 
+@pytest.mark.all
 def test_clearing_a_failed_run_resumes_its_transaction(warm: Line):
     warm.publish(60)
     warm.fail(True)
@@ -174,6 +178,7 @@ def test_clearing_a_failed_run_resumes_its_transaction(warm: Line):
     warm.is_whole()
 
 
+@pytest.mark.all
 def test_a_missing_connection_fails_before_anything_starts(lost: Line):
     run = lost.trigger()
     assert lost.ended(run) == "failed"

@@ -21,7 +21,7 @@ from tests.until import until
 from .line import Line
 from .pipelines import secret, secret_cold
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.all, pytest.mark.timeout(300)]
 
 LEDGER_CANARY = "canary-of-the-ledger-7f3a"
 KAFKA_CANARY = "canary-of-kafka-91c4"

@@ -17,7 +17,7 @@ from tests.until import until
 from .conftest import line_of, stack_of
 from .line import Line
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.all, pytest.mark.timeout(900)]
 
 SPECS = "tests.acceptance.server"
 SOON = {

@@ -9,7 +9,7 @@ import pytest
 
 from .line import Line
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.all, pytest.mark.timeout(300)]
 
 
 def sent(line: Line, *topics: str) -> Counter[tuple[str, int, int, int]]:

@@ -54,7 +54,7 @@ def test_the_tutorial_works_as_it_is_written(place):
     assert "FAULT" not in said["11"] and "ok    recomputed transactions: 2 checked" in said["11"]
 
 
-@pytest.mark.all
+@pytest.mark.slow
 def test_readme_backfill_on_embedded_servers(place):
     def shell(commands):
         path = f"{CHECKOUT / '.venv/bin'}:{place.env['PATH']}"

@@ -18,6 +18,8 @@ from tests.until import until
 
 from .installation import Shell, build_wheel, code_blocks, run
 
+pytestmark = pytest.mark.slow
+
 STATE = """python - <<'END' | tail -n 1
 import json
 from airflow.dag_processing.dagbag import BundleDagBag

@@ -39,6 +39,7 @@ def doubtful(columns: str, values: list[bytes], rows: RowsOf = "object") -> set[
     return Program(parse_columns(columns), rows, False, MAX_DEPTH).scan(pa.array(values, pa.binary())).doubtful
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("seed", range(4))
 def test_random_records_give_the_rows_and_errors_of_the_exact_reader(seed: int) -> None:
     random = Random(seed)
@@ -127,6 +128,7 @@ def test_the_decoder_for_destinations_agrees_with_the_json_decoder() -> None:
     assert rendered.errors == expected.errors
 
 
+@pytest.mark.slow
 def test_numba_is_imported_only_for_enough_input_and_never_for_destinations() -> None:
     script = """
 import sys

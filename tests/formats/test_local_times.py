@@ -110,7 +110,7 @@ def test_texts(name):
         assert column(value, [*map(encode, cases)]) == [*map(datetime.fromisoformat, cases.values())]
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("zone", [ZONE, "Australia/Lord_Howe", "Pacific/Apia", "Europe/Dublin"])
 def test_scanner_agrees_with_the_reference_throughout_a_year(zone):
     clocks = [datetime(2011, 1, 1) + timedelta(minutes=47 * n) for n in range(11_200)]

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -152,6 +153,7 @@ def _spoilt(data, good: bytes) -> bytes:
     return good[:at] + data.draw(st.binary(max_size=4)) + good[at + data.draw(st.integers(0, 3)) :]
 
 
+@pytest.mark.slow
 def test_twenty_thousand_mutated_values_are_rows_or_dead_letters_and_the_same_both_ways():
     rng = random.Random(7)
     base = Message(

@@ -116,6 +116,7 @@ def hurried(monkeypatch):
     monkeypatch.setattr(asked, "_known", {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("answer", [(500, "oops"), (503, ""), (429, {"message": "slow down"}), None])
 def test_a_registry_that_cannot_answer_is_an_outage(answer):
     with answering(answer) as server, pytest.raises(RegistryUnreachable) as raised:

@@ -75,6 +75,7 @@ def read_by(schema: str, value: bytes) -> dict:
     return schemaless_reader(BytesIO(value[5:]), json.loads(schema), None)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_values_of_every_type_are_read_back_from_avro(ledger, kafka_properties, make_topic):
     with answering(UNKNOWN, KNOWN) as server:
@@ -110,6 +111,7 @@ def test_values_of_every_type_are_read_back_from_avro(ledger, kafka_properties, 
     assert read_by(schema, records[0].value).keys() == set(table.column_names) - {"_partition", "_offset", "_n"}
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_floats_that_json_does_not_hold_are_sent_as_avro(ledger, kafka_properties, make_topic):
     with answering(KNOWN) as server:
@@ -121,6 +123,7 @@ def test_floats_that_json_does_not_hold_are_sent_as_avro(ledger, kafka_propertie
     assert [repr(row["d"]) for row in rows] == [repr(odd[o % 4]) for _ in range(2) for o in range(10)]
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_a_float_is_rounded_once_and_a_null_is_none_whatever_is_declared(ledger, kafka_properties, make_topic):
     near = 7.038530691851209e-26
@@ -141,6 +144,7 @@ def test_a_float_is_rounded_once_and_a_null_is_none_whatever_is_declared(ledger,
     assert {(row["i"], row["s"]["x"]) for row in rows} == {(None, None)}
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("columns", "usual", "cell", "why"),
     [
@@ -166,6 +170,7 @@ def test_what_avro_is_not_given_is_refused_and_nothing_of_it_is_seen(
     assert sent.records() == [] and sent.mark["step"] == 0
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("kind", "cell"),
     [
@@ -190,6 +195,7 @@ def test_a_day_that_no_reader_knows_is_not_sent(ledger, kafka_properties, make_t
     assert sent.records() == [] and sent.mark["step"] == 0
 
 
+@pytest.mark.all
 def test_a_transaction_without_rows_asks_no_registry(ledger, kafka_properties, make_topic):
     with answering(KNOWN) as server:
         sent = line(ledger, kafka_properties, make_topic(3), server.endpoint, "k string, a bigint")
@@ -201,6 +207,7 @@ def test_a_transaction_without_rows_asks_no_registry(ledger, kafka_properties, m
         assert len(server.requests) == asked_before and sent.mark["step"] == 2
 
 
+@pytest.mark.all
 def test_a_topic_does_not_get_another_format_unseen(ledger, kafka_properties, make_topic):
     topic = make_topic(3)
     sent = sending(ledger, kafka_properties, spec_of(topic))
@@ -224,6 +231,7 @@ def test_a_topic_does_not_get_another_format_unseen(ledger, kafka_properties, ma
     ]
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("answers", "error", "said"),
     [
@@ -265,6 +273,7 @@ def test_a_registry_that_does_not_have_the_schema_keeps_a_line_waiting(
     assert len(sent.records()) == 40 and sent.mark["step"] == 2
 
 
+@pytest.mark.all
 def test_a_destination_is_not_started_where_the_registry_does_not_take_its_schema(ledger, kafka_properties, make_topic):
     with answering((401, {})) as server:
         sent = line(ledger, kafka_properties, make_topic(3), server.endpoint, "k string, a bigint")

@@ -113,6 +113,7 @@ def test_a_time_is_its_first_record_though_times_go_back_and_the_end_where_none_
     assert rig.taken(NOON, "b") == [(1, 2)]
 
 
+@pytest.mark.all
 def test_a_time_is_looked_for_in_undecided_transactions_too(rig: Rig):
     """Their records count once they are decided: those that are as late are not passed over, nor older ones taken."""
     rig.send([-2, -1])
@@ -127,6 +128,7 @@ def test_a_time_is_looked_for_in_undecided_transactions_too(rig: Rig):
     assert rig.taken(NOON, "b") == [(0, 3), (0, 4), (0, 5)]
 
 
+@pytest.mark.all
 def test_a_time_whose_first_record_was_aborted_begins_there_all_the_same(rig: Rig):
     rig.send([-1])
     rig.send([3], transaction="aborted", end="abort")
@@ -156,6 +158,7 @@ def test_offsets_are_those_that_the_spec_names_and_others_are_refused_with_what_
     assert rig.taken({0: 2, 1: 0}, "b") == [(0, 4)]
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("rule", ["latest", NOON, {0: 2, 1: 0}], ids=["latest", "time", "offsets"])
 def test_of_a_partition_that_is_added_later_every_record_is_taken(rig: Rig, rule):
     rig.send([-2, -1])
@@ -166,6 +169,7 @@ def test_of_a_partition_that_is_added_later_every_record_is_taken(rig: Rig, rule
     assert rig.taken(rule, "b") == [(2, 0), (2, 1)]
 
 
+@pytest.mark.all
 def test_a_first_begin_that_is_killed_and_repeated_begins_where_it_had_said(rig: Rig, monkeypatch):
     class Killed(BaseException):
         pass

@@ -14,7 +14,7 @@ from tests.ledger.retention.sandbox import spec_of, undelivered
 
 from .sent import read
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 
 
 @pytest.fixture

@@ -27,7 +27,7 @@ from tests.until import until
 from .driven import Driven, send
 from .groups import member
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 VALUE = Json("a bigint")
 
 

@@ -12,6 +12,8 @@ from ratchet.source.lineage import Lineage
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from tests.source.topics import make_topic, producer
 
+pytestmark = pytest.mark.all
+
 
 def fill(stack: Stack, topic: str, records: int, partition: int = 0) -> None:
     sender = producer(stack.kafka)

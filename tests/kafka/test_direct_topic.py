@@ -107,6 +107,7 @@ def test_records_and_their_order_equal_those_of_to(deploy, make_topic, kafka_pro
     assert pipeline.staged_txids == []
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_dead_attempts_are_deleted_unpublished(pipeline):
     first = pipeline.begin()
@@ -134,6 +135,7 @@ def test_dead_attempts_are_deleted_unpublished(pipeline):
     assert pipeline.staged_txids == []
 
 
+@pytest.mark.slow
 def test_new_partitions_and_a_lower_limit_lose_nothing(pipeline, client, configure):
     with without_publishing():
         first = pipeline.run("a", wide_row)
@@ -155,7 +157,7 @@ def test_new_partitions_and_a_lower_limit_lose_nothing(pipeline, client, configu
         assert record.partition == (murmur2(record.key) & 0x7FFFFFFF) % {1: 3, 2: 5}[record.said["txid"]]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_recreated_topic_gets_committed_rows_and_stops_the_next_commit(pipeline, client, make_topic):
     with without_publishing():
         first = pipeline.run("a", row_at)
@@ -170,7 +172,7 @@ def test_a_recreated_topic_gets_committed_rows_and_stops_the_next_commit(pipelin
     pipeline.check_topic(first, second)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_committed_record_waits_for_a_sufficient_limit(pipeline, configure):
     with without_publishing():
         begun = pipeline.run("a", wide_row)
@@ -182,7 +184,8 @@ def test_a_committed_record_waits_for_a_sufficient_limit(pipeline, configure):
     pipeline.check_topic(begun, make=wide_row)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("key", "setting", "strict", "relaxed"),
     [("secret" * 500, "max.message.bytes", 2000, 20_000), (None, "cleanup.policy", "compact", "delete")],
@@ -208,7 +211,7 @@ def test_a_record_that_no_longer_fits_becomes_a_dead_letter(
     until("all is visible", lambda: [json.loads(r[2])["a"] for r in raw_records(kafka_properties, topic)] == [1, 3, 2])
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_deleted_chunks_are_written_again(pipeline):
     begun = pipeline.prepare()
     assert pipeline.sql("delete from ratchet.chunks where first_offset = 0 returning 1")
@@ -220,7 +223,7 @@ def test_deleted_chunks_are_written_again(pipeline):
     pipeline.check_topic(pipeline.run("b", row_at))
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_changed_chunk_publishes_nothing(pipeline):
     with without_publishing():
         pipeline.run("a", row_at)
@@ -233,7 +236,7 @@ def test_a_changed_chunk_publishes_nothing(pipeline):
     assert pipeline.staged_txids == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_detached_topic_keeps_its_chunks(pipeline):
     with without_publishing():
         begun = pipeline.run("a", row_at)
@@ -251,7 +254,7 @@ def test_a_detached_topic_keeps_its_chunks(pipeline):
     assert pipeline.staged_txids == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_workers_do_not_wait_for_a_delivery_and_senders_take_turns(pipeline):
     with without_publishing():
         begun = pipeline.run("a", row_at)
@@ -263,7 +266,7 @@ def test_workers_do_not_wait_for_a_delivery_and_senders_take_turns(pipeline):
     pipeline.check_topic(begun)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("upgraded", [False, True])
 def test_the_pipeline_role_suffices_and_readers_see_no_chunks(roles, kafka_properties, make_topic, upgraded):  # noqa: F811
     spec = spec_into(make_topic(3))

@@ -144,6 +144,7 @@ def test_user_code_is_checked(function, severity, message):
     assert finding.severity is severity and message in finding.what
 
 
+@pytest.mark.all
 def test_a_ledger_that_does_not_answer_stops_what_needs_it_and_nothing_else(begun, kafka_properties):
     with Ledger("postgresql://nobody:canary@127.0.0.1:1/none", waits=False) as ledger:
         found = seen([*database.checks(ledger), *lines.checks(ledger, [begun]), *surroundings.checks([])])
@@ -169,6 +170,7 @@ def test_a_ledger_that_is_not_migrated_and_tables_that_do_not_fit(ledger, begun)
     assert found["rights"][0].what == found["tables"][0].what == "not checked, because the ledger-schema check failed"
 
 
+@pytest.mark.all
 def test_a_halt_and_a_maintenance_that_does_not_come(ledger, begun):
     settle(ledger, begun, Run("seen", "a"), succeeded=False, reason="no such column")
     with ledger.begin() as conn:
@@ -182,6 +184,7 @@ def test_a_halt_and_a_maintenance_that_does_not_come(ledger, begun):
     assert "last ran at 20" in seen(lines.checks(ledger, [begun]))["maintenance"][0].what
 
 
+@pytest.mark.all
 def test_a_line_that_is_paused_is_warned_of_and_no_fault(ledger, begun):
     assert seen(lines.checks(ledger, [begun]))["pause"][0].severity is Severity.OK
     pause_at(ledger, begun, None, "the warehouse moves", "me")
@@ -221,6 +224,7 @@ def test_rights_that_a_role_lacks_are_named_with_the_way_to_give_them(ledger, be
     assert f"--pipeline-role {name}" in str(found.remedy)
 
 
+@pytest.mark.all
 def test_settings_of_a_role_that_lose_commits_or_hide_words(ledger, begun, role):
     name, limited = role
     migrate(ledger.url, [begun], pipeline_role=name)
@@ -233,6 +237,7 @@ def test_settings_of_a_role_that_lose_commits_or_hide_words(ledger, begun, role)
     assert found.severity is Severity.WARNING and found.what.startswith("lc_messages is de_DE.UTF-8: ")
 
 
+@pytest.mark.all
 def test_settings_of_a_server_and_connections_that_are_used_up(scratch):
     def alter(server) -> None:
         server.command += ["-c", "fsync=off", "-c", "autovacuum=off", "-c", "max_connections=9"]
@@ -306,6 +311,7 @@ def test_topics_that_are_missing_compacted_or_another_one(ledger, begun, client,
     assert found["records"].severity is found["retention"].severity is Severity.WARNING
 
 
+@pytest.mark.all
 def test_records_that_are_gone(ledger, begun, client, send, kafka_properties):
     from kafka import TopicPartition
 
@@ -316,6 +322,7 @@ def test_records_that_are_gone(ledger, begun, client, send, kafka_properties):
     assert (found.severity, found.error) == (Severity.FAULT, "RAT-306") and "[10,15)" in found.what
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("minutes_ago", "severity", "said"),
     [
@@ -337,6 +344,7 @@ def test_how_soon_unread_records_are_deleted(
     assert found.severity == severity and said in found.what and "4 offsets are not committed" in found.what, found
 
 
+@pytest.mark.all
 def test_where_nothing_is_unread_nothing_is_foretold(ledger, client, make_topic, send, kafka_properties):
     spec = spec_of(make_topic(retention_ms=str(HOUR_MS)))
     migrate(ledger.url, [spec])
@@ -346,6 +354,7 @@ def test_where_nothing_is_unread_nothing_is_foretold(ledger, client, make_topic,
     assert of_kafka(kafka_properties, ledger, spec)["retention"].what == "there are no unread records"
 
 
+@pytest.mark.all
 def test_a_check_that_hangs_or_breaks_is_told_and_the_next_one_is_made():
     never = threading.Event()
 
@@ -381,6 +390,7 @@ def test_brokers_that_are_too_old_are_named(kafka_properties):
     ]
 
 
+@pytest.mark.all
 def test_an_airflow_that_does_not_answer_or_is_no_address():
     for url, said in (("http://127.0.0.1:1", "is unreachable"), ("file:///etc/passwd", "is not an HTTP URL")):
         found = seen(surroundings.airflow_checks(Api(url), [spec_of("t")]))
@@ -388,6 +398,7 @@ def test_an_airflow_that_does_not_answer_or_is_no_address():
         assert found["dag"][1].what == "not checked, because the airflow check failed"
 
 
+@pytest.mark.all
 def test_a_part_of_airflow_that_is_dead_is_named_and_so_is_a_triggerer_that_is_not_there():
     def judged(**parts: str | None) -> list[tuple[Severity, str]]:
         health = {"metadatabase": "healthy", "scheduler": "healthy", "triggerer": "healthy", "dag_processor": None}
@@ -404,6 +415,7 @@ def test_a_part_of_airflow_that_is_dead_is_named_and_so_is_a_triggerer_that_is_n
     assert severity is Severity.FAULT and said.startswith("Airflow has no triggerer")
 
 
+@pytest.mark.all
 def test_the_command_ends_with_3_at_a_fault_and_says_what_is_not_named(ledger, begun, kafka_properties, monkeypatch):
     migrate(ledger.url, [*command_specs(monkeypatch)])
     for name, value in {

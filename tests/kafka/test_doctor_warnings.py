@@ -13,7 +13,7 @@ from tests.kafka import driven
 from .test_doctor import ledger as ledger
 from .test_doctor import spec_of
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 
 
 def warning(checks, code):

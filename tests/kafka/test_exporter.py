@@ -83,6 +83,7 @@ def test_each_state_of_a_line_is_measured(line: Line, eye: Poller):
     assert (found["ratchet.lag.records"], found["ratchet.lag.age"], found["ratchet.in_flight OPEN"]) == (0, 0, 0)
 
 
+@pytest.mark.all
 def test_a_pause_is_measured_and_what_it_holds_is_not_stuck(line: Line, eye: Poller):
     line.do("a")
     line.begin("b")
@@ -96,6 +97,7 @@ def test_a_pause_is_measured_and_what_it_holds_is_not_stuck(line: Line, eye: Pol
     assert values(eye)["ratchet.paused"] == 0
 
 
+@pytest.mark.all
 def test_what_a_destination_lacks_is_measured_until_it_is_detached(line: Line, eye: Poller):
     def seen() -> tuple[float, bool, bool]:
         found = values(eye)
@@ -114,6 +116,7 @@ def test_what_a_destination_lacks_is_measured_until_it_is_detached(line: Line, e
     assert seen() == (1, False, True)
 
 
+@pytest.mark.all
 def test_dead_letters_are_counted_among_the_last_records(line: Line, eye: Poller):
     begun = line.begin("a")
     for part in begun.slices:
@@ -138,6 +141,7 @@ def test_dead_letters_are_counted_among_the_last_records(line: Line, eye: Poller
     assert (found["ratchet.recent.records"], found["ratchet.recent.dead_letters"]) == (20, 6)
 
 
+@pytest.mark.all
 def test_what_retention_has_deleted_and_will_delete_is_measured(line: Line, eye: Poller, client):
     topic = line.spec.source.name
     line.do("a")
@@ -149,6 +153,7 @@ def test_what_retention_has_deleted_and_will_delete_is_measured(line: Line, eye:
     assert until("the deletion is told", lambda: values(eye)["ratchet.lost"], 30) == 15
 
 
+@pytest.mark.all
 def test_a_server_that_does_not_answer_is_said_and_has_no_values(line: Line, ledger_url):
     line.do("a")
     with Poller(ledger_url, {"bootstrap.servers": "127.0.0.1:1"}) as eye:
@@ -238,6 +243,7 @@ def test_prometheus_is_given_every_measure_under_the_name_that_is_documented(lin
     assert {s.labels["server"]: s.value for s in found["ratchet_up"]} == {"ledger": 1, "kafka": 1}
 
 
+@pytest.mark.all
 def test_each_transaction_has_one_whole_trace_also_where_the_collector_was_away(
     line: Line, collector: Collector, exporter: Exporter
 ):
@@ -259,6 +265,7 @@ def test_each_transaction_has_one_whole_trace_also_where_the_collector_was_away(
         assert "COMMITTED" in [e.name for e in root.events]
 
 
+@pytest.mark.all
 def test_the_command_serves_as_the_readers_role_until_it_is_told_to_end(line: Line, ledger_url, kafka_properties):
     line.do("a")
     reader = f"reader-{uuid4().hex[:8]}"
@@ -282,6 +289,7 @@ def test_the_command_serves_as_the_readers_role_until_it_is_told_to_end(line: Li
     assert f'ratchet_head{{pipeline="{line.spec.name}"}} 1.0' in page and 'ratchet_up{server="kafka"} 1.0' in page
 
 
+@pytest.mark.all
 def test_commits_are_followed_in_a_ledger_that_was_restored(line: Line):
     commits = CommitCursor()
 

@@ -72,6 +72,7 @@ def test_columns_are_suggested_by_the_first_records():
     assert columns(b"[1]", b"x", b"{}") is None
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     "more",
     [
@@ -98,12 +99,14 @@ def test_all_by_options_gives_a_pipeline_that_previews(init, topic, more):
     assert (folder / "drafted.py").read_text() == before
 
 
+@pytest.mark.all
 def test_what_comes_next_is_said_as_the_command_was_called(init, topic, monkeypatch):
     monkeypatch.setattr(sys, "argv", [".venv/bin/ratchet", "init"])
     done = init[0]("called", "--topic", topic, "--yes")
     assert "next: .venv/bin/ratchet validate; .venv/bin/ratchet migrate called; " in done.stdout
 
 
+@pytest.mark.all
 def test_a_transform_is_written_beside_the_others(init, topic, tmp_path, monkeypatch):
     run, folder = init
     (tmp_path / "jobs").mkdir()
@@ -122,6 +125,7 @@ def test_a_transform_is_written_beside_the_others(init, topic, tmp_path, monkeyp
         monkeypatch.delitem(sys.modules, module)
 
 
+@pytest.mark.all
 def test_what_is_not_given_is_asked(init, topic):
     run, folder = init
     done = run(given=f"asked\n{topic}\n\nupsert\nid bigint\nat\n")
@@ -130,6 +134,7 @@ def test_what_is_not_given_is_asked(init, topic):
     assert 'Upsert( "asked", key="id bigint", columns="customer_name string, amount' in text
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
@@ -147,6 +152,7 @@ def test_what_is_wrong_is_said_and_nothing_is_written(init, arguments, said):
     assert [path.name for path in folder.glob("*.py")] == ["__init__.py"]
 
 
+@pytest.mark.all
 def test_without_servers_columns_are_given_and_the_rest_is_said_not_to_be_there(init, monkeypatch):
     run, folder = init
     monkeypatch.setenv("RATCHET_KAFKA", "")
@@ -160,6 +166,7 @@ ROW = struct(ID=plain("int64"), total=decimal(2))
 PAYLOAD = {"ID": 1, "total": "BOI="}
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("options", [(), ("--columns", "id bigint from ID, total decimal(12,2)")])
 @pytest.mark.parametrize(
     ("value", "declaration"),

@@ -37,7 +37,7 @@ from tests.unit.test_docs import ROOT, section
 
 from .test_init import init as init
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 INT, TEXT = plain("int32"), plain("string")
 SETTINGS = section(ROOT / "docs/guides/debezium.md", "## Configure the connector")
 KEY = struct(no=INT)

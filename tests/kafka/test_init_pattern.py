@@ -27,7 +27,7 @@ from tests.shop import event
 from .test_init import init as init
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_writes_routes_and_prints_later_ones(init, client, kafka_properties):
     command, folder = init
     prefix = uuid4().hex
@@ -68,7 +68,7 @@ def send(kafka, topic, value):
         producer.send(topic, value).get(60)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_field_names_stay_text(init, make_topic, kafka_properties):
     command, _ = init
     names = ['" + str(1 / 0) + "', "a\n1 / 0", "b\r1 / 0", "c\\", "d, e int", "{f}'", "東京\u2028🙂", "_timestamp"]
@@ -82,7 +82,7 @@ def test_field_names_stay_text(init, make_topic, kafka_properties):
     assert list(row.values()) == list(value.values())
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_routes_from_a_registry_are_compared_with_it(init, make_topic, kafka_properties, monkeypatch):
     command, _ = init
     prefix, orders, users = uuid4().hex, record(id="long", city="string"), record(login="string")
@@ -105,7 +105,7 @@ def test_routes_from_a_registry_are_compared_with_it(init, make_topic, kafka_pro
     assert "Omit these options" in str(CliRunner().invoke(cli.app, ["columns", "shop", "--since", "1"]).exception)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_doctor_warns_until_every_route_has_a_topic(make_topic, kafka_properties, client, ledger_url):
     topics = make_topic(1), f"later-{uuid4().hex}"
     routes = [

@@ -87,6 +87,7 @@ def test_where_times_go_back_nothing_below_the_offset_is_as_late(kafka_propertie
         assert offset == len(moments) or moments[offset] >= moment
 
 
+@pytest.mark.all
 def test_an_interval_ends_where_retention_has_left_off(kafka_properties, client, make_topic):
     topic = make_topic()
     send_at(kafka_properties, topic, 0, 1, 2, 3)
@@ -113,6 +114,7 @@ def test_an_interval_ends_before_an_undecided_transaction(kafka_properties, clie
     assert wanted(client, topic, late + timedelta(seconds=1)) == {0: 7}
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.invariant("I2")
 def test_a_record_of_2099_does_not_stop_its_partition(kafka_properties, client, make_topic, reader):
     topic = make_topic(2, **ANY_TIME)
@@ -139,6 +141,7 @@ def test_a_record_of_2099_does_not_stop_its_partition(kafka_properties, client, 
     assert client.offsets(topic, near).wanted == {0: 1, 1: 1}
 
 
+@pytest.mark.all
 def test_thousands_of_absurd_times_in_a_row_are_passed_over_and_no_more_than_a_plan_takes(
     kafka_properties,
     client,
@@ -158,6 +161,7 @@ def test_thousands_of_absurd_times_in_a_row_are_passed_over_and_no_more_than_a_p
     assert start == 4_501
 
 
+@pytest.mark.all
 def test_neither_markers_nor_aborted_records_end_an_interval(kafka_properties, client, make_topic, reader):
     """They have times too, such as today's in what a transaction writes of long ago."""
     topic = make_topic()
@@ -170,6 +174,7 @@ def test_neither_markers_nor_aborted_records_end_an_interval(kafka_properties, c
     assert wanted(client, topic, at(11), reader=reader) == {0: 6}
 
 
+@pytest.mark.all
 def test_times_that_the_broker_gives_are_those_that_count(kafka_properties, client, make_topic, reader):
     topic = make_topic(message_timestamp_type="LogAppendTime")
     before = datetime.now(UTC) - timedelta(minutes=1)

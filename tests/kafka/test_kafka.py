@@ -91,6 +91,7 @@ def test_stable_offsets_stop_before_an_undecided_transaction(kafka_properties, c
     wait_until_stable(client, topic, 5)
 
 
+@pytest.mark.all
 def test_an_undecided_transaction_is_said_and_one_that_hangs_can_be_ended_as_the_message_says(
     kafka_properties, client, make_topic, monkeypatch
 ):
@@ -156,6 +157,7 @@ def described(properties: dict[str, str], group: str) -> dict[tuple[str, int], t
     return {(row[1], int(row[2])): (int(row[3]), int(row[5])) for row in rows if row[3] != "-"}
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I11")
 def test_a_group_shows_exactly_the_offsets_that_are_mirrored(kafka_properties, client, make_topic):
     topic, other, group = make_topic(3), make_topic(), f"ratchet-{uuid4().hex}"
@@ -173,6 +175,7 @@ def test_a_group_shows_exactly_the_offsets_that_are_mirrored(kafka_properties, c
     assert mirrored(client, group, other) == {0: 0}
 
 
+@pytest.mark.all
 def test_offsets_of_a_group_with_live_members_are_left_alone(kafka_properties, client, make_topic):
     topic, group = make_topic(), f"ratchet-{uuid4().hex}"
     send(kafka_properties, topic, [b"a"] * 5)
@@ -221,6 +224,7 @@ def test_a_topic_made_again_has_another_id(client, make_topic):
     assert client.offsets(topic).topics.ids[topic] != before
 
 
+@pytest.mark.all
 def test_an_unreachable_broker_is_said_within_fifteen_seconds():
     started = time.monotonic()
     with pytest.raises(BrokerUnreachable, match="127.0.0.1:9"), Kafka({"bootstrap.servers": "127.0.0.1:9"}) as client:
@@ -228,6 +232,7 @@ def test_an_unreachable_broker_is_said_within_fifteen_seconds():
     assert time.monotonic() - started < 15
 
 
+@pytest.mark.all
 def test_a_look_at_the_offsets_is_quick(kafka_properties, make_topic):
     topic = make_topic(4)
     took = []

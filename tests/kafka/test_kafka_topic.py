@@ -59,6 +59,7 @@ def test_a_topic_has_the_rows_of_its_sink_and_those_of_a_key_in_order(sent):
     assert deliver_pending(sent.ledger, sent.spec, sent.opens) == [] and sent.opened == []
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_a_group_is_sent_and_a_transaction_without_rows_moves_the_mark(sent):
     begun = [sent.prepare(run) for run in "ab"]
@@ -69,6 +70,7 @@ def test_a_group_is_sent_and_a_transaction_without_rows_moves_the_mark(sent):
     assert sent.mark["step"] == 3
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("moved", "error", "said"),
     [
@@ -106,6 +108,7 @@ def test_nothing_is_sent_where_somebody_has_moved_the_mark(sent, moved, error, s
     assert state(sent.ledger, 3) == State.COMMITTED and sent.records("read_uncommitted") == before
 
 
+@pytest.mark.all
 def test_an_older_copy_of_the_marks_is_told(sent):
     sent.run("a")
     mark = sent.mark
@@ -115,6 +118,7 @@ def test_an_older_copy_of_the_marks_is_told(sent):
         sent.run("c")
 
 
+@pytest.mark.all
 def test_another_pipelines_undecided_mark_is_waited_for_and_never_read_past(sent, monkeypatch):
     monkeypatch.setattr(kafka_marks, "DECIDED_SECONDS", 0.3)
     sent.run("a")
@@ -129,6 +133,7 @@ def test_another_pipelines_undecided_mark_is_waited_for_and_never_read_past(sent
     sent.is_whole()
 
 
+@pytest.mark.all
 def test_a_topic_that_was_made_anew_is_not_taken_for_the_one_that_was_there(sent, client, make_topic):
     sent.run("a")
     delete_topic(client, sent.topic)
@@ -150,6 +155,7 @@ def test_a_topic_that_was_made_anew_is_not_taken_for_the_one_that_was_there(sent
     assert {record.place[0] for record in sent.records()} == {third.claim.txid}
 
 
+@pytest.mark.all
 def test_partitions_that_were_added_would_part_the_rows_of_a_key(sent, client):
     sent.run("a")
     client.admin.create_partitions({sent.topic: NewPartitions(4)})
@@ -158,6 +164,7 @@ def test_partitions_that_were_added_would_part_the_rows_of_a_key(sent, client):
     assert len(sent.records("read_uncommitted")) == 20
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("change", ["anew", "partitions"])
 def test_a_topic_that_changes_while_rows_are_sent_gets_none_of_them(sent, client, make_topic, monkeypatch, change):
     sent.run("a")
@@ -179,6 +186,7 @@ def test_a_topic_that_changes_while_rows_are_sent_gets_none_of_them(sent, client
     assert len(sent.records()) == (20 if change == "partitions" else 0) and sent.mark["step"] == 1
 
 
+@pytest.mark.all
 def test_a_topic_that_is_missing_is_not_made(ledger, kafka_properties, client):
     sent = sending(ledger, kafka_properties, spec_of(f"none-{uuid4().hex}"))
     with pytest.raises(DestinationRefused, match="the topic does not exist at"):
@@ -188,6 +196,7 @@ def test_a_topic_that_is_missing_is_not_made(ledger, kafka_properties, client):
     assert sent.topic not in client.admin.list_topics() and sent.mark is None
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_two_pipelines_share_a_topic_each_with_its_own_mark(sent):
     other = sending(sent.ledger, sent.properties, spec_of(sent.topic, "other"))
@@ -219,6 +228,7 @@ def test_a_second_line_reads_what_the_first_has_written(sent):
     assert keys.columns.column(0).to_pylist() == [json.loads(record.value)["k"] for record in keyed]
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("columns", "usual", "cell"),
     [
@@ -244,6 +254,7 @@ def test_what_json_does_not_hold_is_refused_and_nothing_of_it_is_seen(
     assert len(other.records()) == 20
 
 
+@pytest.mark.all
 def test_a_row_that_is_too_large_is_refused_by_its_place(ledger, kafka_properties, make_topic, client):
     sent = sending(ledger, kafka_properties, spec_of(make_topic(3, max_message_bytes="20000")))
     large = {"k": "x", "a": 1}
@@ -254,6 +265,7 @@ def test_a_row_that_is_too_large_is_refused_by_its_place(ledger, kafka_propertie
     assert len(sent.records()) == 20 and sent.mark["step"] == 1
 
 
+@pytest.mark.all
 def test_one_that_only_the_broker_finds_too_large_is_told_too(sent, monkeypatch, client):
     from kafka.admin import ConfigResource, ConfigResourceType
 
@@ -271,6 +283,7 @@ def made_again(partition: int, offset: int) -> dict:
     return {"k": "again", "a": offset}
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_a_revision_of_what_was_sent_is_refused_and_one_of_a_void_is_sent(sent):
     sent.log.stable = {0: 30, 1: 30}
@@ -301,6 +314,7 @@ def test_a_revision_of_what_was_sent_is_refused_and_one_of_a_void_is_sent(sent):
     assert sent.records("read_uncommitted") == before
 
 
+@pytest.mark.all
 def test_brokers_that_do_not_answer_are_an_outage(sent, monkeypatch):
     # Of ten seconds in which they might come.
     monkeypatch.setattr("ratchet.source.client.TIMEOUT_MS", 1_000)
@@ -313,6 +327,7 @@ def test_brokers_that_do_not_answer_are_an_outage(sent, monkeypatch):
     sent.is_whole()
 
 
+@pytest.mark.all
 def test_a_step_that_takes_longer_than_a_transaction_may_is_refused(sent, client, monkeypatch):
     monkeypatch.setattr(kafka_producer, "TRANSACTION_SECONDS", 2)
     sent.run("a")
@@ -333,12 +348,14 @@ def test_a_step_that_takes_longer_than_a_transaction_may_is_refused(sent, client
     assert len(sent.records()) == 20 and sent.mark["step"] == 1
 
 
+@pytest.mark.all
 def test_brokers_that_allow_less_time_are_told(sent, monkeypatch):
     monkeypatch.setattr(kafka_producer, "TRANSACTION_SECONDS", 1000)
     with pytest.raises(DestinationRefused, match="the brokers' transaction.max.timeout.ms is below the 1000 s"):
         sent.run("a")
 
 
+@pytest.mark.all
 def test_marks_that_would_be_lost_are_refused(sent, client):
     from kafka.admin import ConfigResource, ConfigResourceType
 
@@ -357,6 +374,7 @@ def test_marks_that_would_be_lost_are_refused(sent, client):
     sent.is_whole()
 
 
+@pytest.mark.all
 def test_a_destination_that_comes_later_gets_what_is_committed_from_then_on(ledger, kafka_properties, make_topic):
     topic = make_topic(3)
     spec = spec_of(topic)

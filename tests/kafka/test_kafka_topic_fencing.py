@@ -26,6 +26,7 @@ from tests.until import until
 from .killed import POINTS
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("point", [POINTS[1], *(pytest.param(each, marks=pytest.mark.all) for each in POINTS[::2])])
 @pytest.mark.invariant("I1", "I6")
 def test_whoever_comes_after_one_that_was_killed_ends_what_it_has_begun(sent, point, monkeypatch):
@@ -45,6 +46,8 @@ def test_whoever_comes_after_one_that_was_killed_ends_what_it_has_begun(sent, po
     sent.is_whole()
 
 
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("number", "is_made"),
     [(1, False), (2, True), *(pytest.param(*each, marks=pytest.mark.all) for each in [(1, True), (2, False)])],
@@ -73,6 +76,7 @@ def test_a_commit_whose_answer_is_lost_is_found_out_by_the_mark(sent, monkeypatc
     sent.is_whole()
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("is_first", [pytest.param(True, marks=pytest.mark.all), False])
 @pytest.mark.invariant("I1", "I6")
 def test_a_follower_that_was_stopped_before_it_sends_changes_nothing_when_others_have_gone_on(sent, is_first):
@@ -88,6 +92,7 @@ def test_a_follower_that_was_stopped_before_it_sends_changes_nothing_when_others
     sent.is_whole()
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("held_at", ["commit", *(pytest.param(at, marks=pytest.mark.all) for at in ("rows", "mark"))])
 @pytest.mark.invariant("I1", "I6")
 def test_a_follower_that_was_stopped_while_it_sends_loses_its_turn_and_is_fenced(sent, monkeypatch, held_at):
@@ -140,6 +145,7 @@ def test_a_follower_that_was_stopped_while_it_sends_loses_its_turn_and_is_fenced
     sent.is_whole()
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_many_that_go_on_at_once_send_each_row_once_and_wait_for_each_other(sent, monkeypatch):
     sent.run("0")
@@ -188,6 +194,7 @@ def test_a_second_sender_waits_for_a_slow_delivery_instead_of_fencing_it(sent, m
     assert len(sent.records("read_uncommitted")) == len(sent.records()) == 40
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_of_many_that_start_at_once_one_makes_the_first_mark(sent):
     sent.only_commit("a")
@@ -195,6 +202,7 @@ def test_of_many_that_start_at_once_one_makes_the_first_mark(sent):
     sent.is_whole()
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("held_at", ["rows", "commit"])
 @pytest.mark.invariant("I1", "I6")
 def test_whoever_only_looks_ends_nothing_that_another_has_begun(sent, monkeypatch, held_at):

@@ -15,6 +15,8 @@ from tests.source.topics import delete_topic
 from .sent import Sent, sending, spec_of
 from .test_rights import granted, made
 
+pytestmark = pytest.mark.all
+
 SENDS = ("WRITE", "DESCRIBE_CONFIGS")
 NOTES = ("READ", "WRITE", "DESCRIBE_CONFIGS")
 

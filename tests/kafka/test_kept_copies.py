@@ -33,7 +33,6 @@ from tests.spark.rig import Rig
 
 from .test_maintenance import rig as rig
 
-slow = pytest.mark.all
 SINKS = [Append("orders", columns="id bigint"), Accumulate("totals", key="id bigint", count="n")]
 
 
@@ -119,7 +118,7 @@ def test_maintenance_copies_and_expires(rig):
         assert not failed and expected in lines[-1]
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize(("reader", "lookup"), [("columnar", False), ("spark", False), ("columnar", True)])
 def test_copy_resumes_and_changes_no_sink(open_box, reader, lookup):
     box = open_box(reader).load(3).keep()
@@ -136,7 +135,7 @@ def test_copy_resumes_and_changes_no_sink(open_box, reader, lookup):
     assert box.ids("orders") == ids and box.verify() == []
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("event", ["retention", "erasure", "replay"])
 @pytest.mark.parametrize("during_read", [False, True])
 def test_change_during_a_copy(open_box, client, monkeypatch, event, during_read):
@@ -163,7 +162,7 @@ def test_change_during_a_copy(open_box, client, monkeypatch, event, during_read)
     assert ("transaction 1 were not copied" in box.notices()) == (event != "replay")
 
 
-@slow
+@pytest.mark.all
 def test_records_are_copied_again_unless_erased(open_box):
     box = open_box().load(2)
     box.keep().copy(0)
@@ -181,7 +180,7 @@ def test_records_are_copied_again_unless_erased(open_box):
     assert "erased rows would come back" in box.keep().copy() and box.kept() == {1: box.produced[1]}
 
 
-@slow
+@pytest.mark.all
 def test_missing_topics_hold_compaction_until_accepted(open_box, client):
     box = open_box().load(1).keep()
     for name in box.spec.source.names:
@@ -195,7 +194,7 @@ def test_missing_topics_hold_compaction_until_accepted(open_box, client):
     assert "Kafka no longer has" in box.copy() and "FAILED" not in box.notices() and "compacted" in box.clean()[0]
 
 
-@slow
+@pytest.mark.all
 def test_compacted_topic(open_box, client, kafka_properties):
     clean_often(kafka_properties)
     topic = Compacted(Rig(None, None, kafka_properties, client))
@@ -212,7 +211,7 @@ def test_compacted_topic(open_box, client, kafka_properties):
     }
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.timeout(900)
 def test_copy_keeps_registry_schemas(open_box, tmp_path):
     schema = {"type": "record", "name": "Order", "fields": [{"name": "id", "type": "long"}]}
@@ -231,7 +230,7 @@ def test_copy_keeps_registry_schemas(open_box, tmp_path):
     assert box.ids("orders") == [*range(11, 18)] and box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_separate_roles(roles, rig):
     spec = rig.pipeline("shop", 3)
     spec = spec.model_copy(update={"sinks": [*spec.sinks, Accumulate("totals", key="a bigint", count="n")]})

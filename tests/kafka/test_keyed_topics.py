@@ -128,6 +128,7 @@ def test_a_record_of_keys_says_which_transaction_has_touched_its_row_and_a_delet
     assert len(records) == len(stock.records()) == 6
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_many_that_go_on_at_once_send_the_rows_of_keys_once(stock):
     stock.run("0", made)
@@ -139,6 +140,7 @@ def test_many_that_go_on_at_once_send_the_rows_of_keys_once(stock):
     assert len(stock.records()) == before + 6
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1", "I2")
 def test_a_topic_gets_the_whole_state_where_it_is_empty_and_is_refused_where_it_is_not(stock, make_topic, monkeypatch):
     stock.run("a", made)

@@ -66,6 +66,7 @@ def test_how_far_each_line_is_behind_is_one_row_of_80_columns(ledger_url, specs,
     assert found["is_told"] and not found["is_made_again"] and 0 < found["seconds"] < 600
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("named", "part"),
     [

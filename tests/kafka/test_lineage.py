@@ -87,6 +87,7 @@ def test_each_commit_is_a_run_from_the_topic_to_the_tables(line: Line, told: Rec
         assert columns["a"] == columns["_txid"] == "bigint"
 
 
+@pytest.mark.all
 def test_a_destination_that_is_detached_is_no_output(line: Line, told: Receiver):
     detach(line.ledger, "exported", line.spec.sinks[0].destinations[0].address, "it is over", "me")
     line.do("a")
@@ -94,6 +95,7 @@ def test_a_destination_that_is_detached_is_no_output(line: Line, told: Receiver)
     assert [each["namespace"] for each in told.events[1]["outputs"] if each["namespace"] == "file"] == []
 
 
+@pytest.mark.all
 def test_a_revision_is_a_run_of_its_own(line: Line, told: Receiver):
     line.do("a")
     begun = begin(
@@ -107,6 +109,7 @@ def test_a_revision_is_a_run_of_its_own(line: Line, told: Receiver):
     assert [(a["txid"], a["revision"]) for a in about] == [(1, 0), (1, 0), (1, 1), (1, 1)]
 
 
+@pytest.mark.all
 def test_without_kafka_there_is_no_name_for_a_topic(receiver, ledger_url):
     with Poller(ledger_url, None) as eye, pytest.raises(SettingsError, match="Set RATCHET_KAFKA"):
         Exporter(eye, 1, "127.0.0.1", None)

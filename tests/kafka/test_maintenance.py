@@ -150,6 +150,7 @@ def test_what_each_of_many_pipelines_needs_is_done_and_what_fails_for_one_holds_
     assert "nowhere: " not in lines and "idle: Starting" not in lines
 
 
+@pytest.mark.all
 def test_a_run_that_is_for_tomorrow_stops_nobody_and_where_none_begins_one_is_enough(rig):
     spec = rig.pipeline("later", 2)
     migrate(rig.ledger.url, [spec])
@@ -169,6 +170,7 @@ def test_a_run_that_is_for_tomorrow_stops_nobody_and_where_none_begins_one_is_en
     assert len(set(rig.started)) == 2, "the line has moved"
 
 
+@pytest.mark.slow
 def test_no_run_is_started_of_a_line_that_is_paused_and_one_is_when_it_goes_on(rig):
     waiting, lost, replayed = rig.pipeline("waiting", 3), rig.pipeline("lost", 2), rig.pipeline("replayed", 2)
     specs = [waiting, lost, replayed]
@@ -192,6 +194,7 @@ def test_no_run_is_started_of_a_line_that_is_paused_and_one_is_when_it_goes_on(r
     assert sorted(name for name, _ in rig.started) == ["lost", "waiting"]
 
 
+@pytest.mark.all
 def test_of_pipelines_that_are_idle_airflow_is_asked_nothing_and_kafka_once(rig, monkeypatch):
     specs = [rig.pipeline(f"idle_{n}", 2) for n in range(4)]
     migrate(rig.ledger.url, specs)
@@ -213,6 +216,7 @@ def _counted(asked: list[str], name: str, inner: Callable, *given):
     return inner(*given)
 
 
+@pytest.mark.all
 def test_a_compacted_topic_is_looked_at_where_no_run_begins(rig):
     topic = f"quiet-{uuid4().hex[:8]}"
     made = {"num_partitions": 1, "replication_factor": 1, "configs": {"cleanup.policy": "compact"}}
@@ -242,6 +246,7 @@ def test_a_compacted_topic_is_looked_at_where_no_run_begins(rig):
     assert len(looks()) == 1 and looks() > before
 
 
+@pytest.mark.all
 def test_a_line_that_somebody_has_locked_is_left_to_the_next_minute(rig, monkeypatch):
     monkeypatch.setattr(maintenance, "LOCK_SECONDS", 0.1)
     specs = [rig.pipeline(name, 1) for name in ("held", "free")]
@@ -259,6 +264,7 @@ def test_a_line_that_somebody_has_locked_is_left_to_the_next_minute(rig, monkeyp
     assert "held" in [name for name, _ in rig.started]
 
 
+@pytest.mark.all
 def test_no_line_is_locked_while_it_is_asked_what_all_need(rig, monkeypatch):
     spec = rig.pipeline("asked", 1)
     migrate(rig.ledger.url, [spec])
@@ -274,6 +280,7 @@ def test_no_line_is_locked_while_it_is_asked_what_all_need(rig, monkeypatch):
     assert rig.maintain(spec)[0] == {} and len(locked) == 1
 
 
+@pytest.mark.all
 def test_a_kafka_that_does_not_answer_fails_each_and_what_needs_none_is_done(rig, monkeypatch):
     specs = [rig.pipeline(f"out_{n}", 1) for n in range(2 + maintenance.SILENT)]
     migrate(rig.ledger.url, specs)
@@ -291,6 +298,7 @@ def test_a_kafka_that_does_not_answer_fails_each_and_what_needs_none_is_done(rig
     assert "skipped because Kafka was unreachable" in failed["out_4"]
 
 
+@pytest.mark.slow
 def test_the_task_fails_in_the_end_and_names_each(rig, monkeypatch):
     specs = [rig.pipeline(name, 1) for name in ("a", "b", "c", "d")]
     migrate(rig.ledger.url, specs)
@@ -315,7 +323,7 @@ def test_the_task_fails_in_the_end_and_names_each(rig, monkeypatch):
     assert [name for name, _ in rig.started] == ["b", "d"]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_backlog_is_left_to_the_run_that_loads_it(rig, monkeypatch):
     spec = rig.pipeline("backlog", keep_records="forever", max_in_flight=4)
     migrate(rig.ledger.url, [spec])

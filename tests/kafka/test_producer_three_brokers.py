@@ -20,7 +20,7 @@ from .replicas import wait_for_replicas
 from .sent import records_of
 from .test_producer import by_librdkafka, committed, numbered, transaction
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.all
 
 
 @pytest.fixture(scope="module")

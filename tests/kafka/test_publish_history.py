@@ -19,7 +19,7 @@ from ratchet import Append, Json, Pipeline, Topic
 from ratchet.testing import Sandbox
 from tests.unit.test_docs import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 START = datetime(2019, 3, 1, tzinfo=UTC)
 AMOUNT = Decimal("12345678901234567890.12")
 KILLED = """

@@ -63,6 +63,7 @@ def test_records_keep_their_timestamps(kafka_properties, client, planes):
     assert client.offsets_at(offsets, [0, 1], at + timedelta(seconds=1)) == dated.ends
 
 
+@pytest.mark.all
 def test_records_of_somebody_else_are_noticed(kafka_properties, client, planes):
     done = make_topic(client, planes)
     stranger = KafkaProducer(bootstrap_servers=kafka_properties["bootstrap.servers"])
@@ -72,6 +73,7 @@ def test_records_of_somebody_else_are_noticed(kafka_properties, client, planes):
     stranger.close()
 
 
+@pytest.mark.all
 def test_a_topic_that_holds_too_much_is_refused(kafka_properties, client, planes):
     publish(kafka_properties, planes, make_topic(client, planes), 0, Event(), lambda records: None)
     stranger = KafkaProducer(bootstrap_servers=kafka_properties["bootstrap.servers"])

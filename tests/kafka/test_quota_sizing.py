@@ -16,7 +16,7 @@ from tests.until import until
 
 from .test_rights import granted
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 
 
 @pytest.fixture(params=["to", "into"])

@@ -18,6 +18,8 @@ from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.kafka import Kafka
 from ratchet.source.visibility import VisibleLogs
 
+pytestmark = pytest.mark.slow
+
 ENOUGH = ("READ", "DESCRIBE_CONFIGS")
 
 
@@ -57,6 +59,7 @@ def refusal(ask) -> str:
     return str(raised.value)
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("rights", "named"),
     [((), "DESCRIBE"), (("DESCRIBE",), "READ"), (("READ",), "DESCRIBE_CONFIGS"), (("DESCRIBE_CONFIGS",), "DESCRIBE")],
@@ -73,6 +76,7 @@ def test_with_these_rights_a_topic_can_be_read(guarded, bobs, topic):
         assert client.committed_records_between(OffsetRange(topic, 0, 0, 0)) == 0
 
 
+@pytest.mark.all
 def test_a_topic_whose_policy_cannot_be_read_is_not_taken_as_uncompacted(guarded, bobs):
     topic = made(guarded, **{"cleanup.policy": "compact"})
     with granted(guarded, "READ", topic=topic), Kafka(bobs) as client:
@@ -81,6 +85,7 @@ def test_a_topic_whose_policy_cannot_be_read_is_not_taken_as_uncompacted(guarded
         client.offsets(topic)
 
 
+@pytest.mark.all
 def test_a_group_and_its_topic_are_named(guarded, bobs, topic):
     with Kafka(bobs) as client, granted(guarded, *ENOUGH, topic=topic):
         named = f"on consumer group 'watched' and on topic {topic!r}"
@@ -91,6 +96,7 @@ def test_a_group_and_its_topic_are_named(guarded, bobs, topic):
             assert client.mirrored("watched", [topic]) == {(topic, 0): 0}
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("rights", [(), ("DESCRIBE",)])
 def test_the_columnar_source_names_the_right(guarded, bobs, topic, rights):
     with granted(guarded, *rights, topic=topic):
@@ -98,7 +104,7 @@ def test_the_columnar_source_names_the_right(guarded, bobs, topic, rights):
     assert f"topic {topic!r}" in said and "READ" in said
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_hidden_topic_is_distinguished_from_a_deleted_one(guarded, bobs, topic):
     def request(name):
         client.offsets(
@@ -111,7 +117,7 @@ def test_a_hidden_topic_is_distinguished_from_a_deleted_one(guarded, bobs, topic
             request("deleted")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("by_pattern", [False, True])
 def test_a_skipped_topic_needs_no_privilege(guarded, bobs, topic, by_pattern):
     former, value = made(guarded), Json("a int")

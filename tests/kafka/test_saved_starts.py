@@ -33,7 +33,7 @@ from .driven import Driven, send
 from .test_consumer_groups import VALUE, plan, routed, single
 from .test_consumer_groups import driven as driven
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 
 
 @pytest.fixture

@@ -86,12 +86,14 @@ def test_topics_that_are_not_there_are_named(client, named):
         client.offsets(["gone"], known=known)
 
 
+@pytest.mark.all
 def test_one_compacted_topic_among_several_is_named(client, make_topic, named):
     compacted = make_topic(cleanup_policy="compact")
     with pytest.raises(CompactedTopic, match=compacted):
         client.offsets([*named, compacted])
 
 
+@pytest.mark.all
 def test_where_an_interval_ends_is_told_of_every_topic(kafka_properties, client, named):
     send_at(kafka_properties, named[0], 0, 1, 2)
     send_at(kafka_properties, named[1], 1.5, 3, partition=1)
@@ -116,6 +118,7 @@ def test_records_of_several_topics_are_read_in_one_pass_and_carry_the_lines_part
     assert reading.reached == {r.place: r.until_offset for r in ranges}
 
 
+@pytest.mark.all
 def test_the_right_that_one_of_several_topics_lacks_is_named_with_it(guarded, bobs):
     topics = [made(guarded), made(guarded)]
     with granted(guarded, *ENOUGH, topic=topics[0]), Kafka(bobs) as client:

@@ -22,6 +22,8 @@ from tests.kafka.security import PASSWORD, certificates, refused
 from tests.source.conformance import checked
 from tests.source.topics import make_topic, stable_ranges, witnessed, write_everything
 
+pytestmark = pytest.mark.slow
+
 MECHANISMS = {
     "PLAIN": None,
     "SCRAM-SHA-256": ScramMechanism.SCRAM_SHA_256,
@@ -94,6 +96,7 @@ def test_a_login_by_librdkafkas_names_reads_the_same(properties, written):
         assert client.offsets(ranges[0].topic).stable
 
 
+@pytest.mark.all
 def test_answers_larger_than_a_tls_record_and_the_socket(secure, written):
     ranges, expected = written
     assert Counter(checked(ColumnarSource(secure.kafka, fetch_bytes=2**26), ranges)) == expected
@@ -112,6 +115,7 @@ def test_a_wrong_password_is_said_at_once_and_in_the_brokers_words(properties, c
     assert f"sasl.mechanism ({properties['sasl.mechanism']}) and sasl.jaas.config (user ann)" in said
 
 
+@pytest.mark.all
 def test_a_mechanism_that_the_broker_does_not_know(secure, caplog):
     said = refused(records, by("SCRAM-SHA-256", secure.kafka), caplog)
     assert (
@@ -140,6 +144,7 @@ def test_a_truststore_that_cannot_be_read_is_named(secure, caplog, name, why):
     assert said.startswith("SettingsError") and why in said and str(file) in said
 
 
+@pytest.mark.all
 def test_who_comes_without_tls_is_not_let_in(secure, caplog, monkeypatch):
     monkeypatch.setattr(reader, "BOOTSTRAP_SECONDS", 0.5)
     for protocol in ("PLAINTEXT", "SASL_PLAINTEXT"):
@@ -147,6 +152,7 @@ def test_who_comes_without_tls_is_not_let_in(secure, caplog, monkeypatch):
         assert said.startswith("BrokerUnreachable") and "security properties" in said
 
 
+@pytest.mark.all
 def test_a_broker_that_goes_away_during_the_handshake_may_come_back(secure, caplog, monkeypatch):
     """A connection that ends is no refusal: the broker may just be starting."""
     monkeypatch.setattr(reader, "BOOTSTRAP_SECONDS", 0.5)

@@ -19,7 +19,7 @@ from tests.source.topics import make_topic, producer, rows, stable_ranges, witne
 from tests.spark.test_three_brokers import BROKERS, came_back, state
 from tests.until import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.all
 RECORDS = 12_000
 
 

@@ -18,7 +18,7 @@ from tests.until import until
 
 from .direct import raw_records, spec_into
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 SMALL_SEGMENTS = {"max_message_bytes": "5000000", "segment_bytes": str(1 << 20)}
 
 

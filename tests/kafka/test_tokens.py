@@ -24,6 +24,8 @@ from tests.source.conformance import checked
 from tests.source.topics import make_topic, stable_ranges, witnessed, write_everything
 from tests.until import until
 
+pytestmark = pytest.mark.slow
+
 HANDLER = "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler"
 LOGIN = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;"
 SECRET = "s3cret-of-the-client"
@@ -99,6 +101,7 @@ def test_all_clients_get_in_by_one_token(secure, properties, identity, caplog):
     assert SECRET not in caplog.text and "eyJ" not in caplog.text
 
 
+@pytest.mark.all
 def test_a_topic_is_sent_to_with_a_token(secure, properties, identity):
     topic, before = make_topic(secure.kafka, 1), len(identity.issued)
     producer = TransactionalProducer(properties, "by-token", "line: it", topic, SizeLimit(1 << 20))
@@ -111,6 +114,7 @@ def test_a_topic_is_sent_to_with_a_token(secure, properties, identity):
     assert len(identity.issued) > before
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     "given",
     [
@@ -142,6 +146,7 @@ def test_other_names_ask_for_the_same(properties, identity, given):
     assert identity.issued[-1] == {"grant_type": ["client_credentials"], "scope": ["of kafka"]}
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("ask", [records, offsets])
 @pytest.mark.parametrize(
     ("change", "said"),
@@ -163,6 +168,7 @@ def test_a_token_that_is_not_given_is_said_with_what_to_correct(properties, ask,
     assert said in refused(ask, {**properties, **change}, caplog)
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("status", "kind"), [(503, "BrokerUnreachable"), (429, "BrokerUnreachable"), (404, "Settings")]
 )
@@ -174,6 +180,7 @@ def test_an_endpoint_that_is_out_of_order_is_an_outage(properties, identity, sta
         identity.broken = None
 
 
+@pytest.mark.all
 def test_a_token_that_brokers_do_not_take_is_a_refused_login(properties, identity, scratch, caplog):
     with Identity(scratch / "other-keys.json", {"ann": SECRET}) as stranger:
         said = refused(records, {**properties, tokens.ENDPOINT: stranger.url}, caplog)
@@ -190,6 +197,7 @@ def test_a_token_is_asked_for_again_when_most_of_its_time_is_over(properties, id
         assert len(identity.issued) == before + asked
 
 
+@pytest.mark.all
 def test_an_endpoint_that_is_away_between_two_connections_is_said(properties, identity, monkeypatch, caplog):
     """The clients connect when they need to, as after a broker's restart, and ask for the token then."""
     with Kafka(properties) as client:

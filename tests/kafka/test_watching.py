@@ -118,6 +118,7 @@ def ended(tasks: list[asyncio.Task[None]]) -> Iterator[None]:
             task.cancel()
 
 
+@pytest.mark.slow
 def test_each_pipeline_is_told_of_its_own_records_once_and_of_no_others(rig: Rig):
     at_once, many = rig.pipeline("at_once"), rig.pipeline("many", runs=Arrivals(min_records=10))
     idle, later = rig.pipeline("idle"), rig.pipeline("later", made=False)
@@ -150,6 +151,7 @@ def test_each_pipeline_is_told_of_its_own_records_once_and_of_no_others(rig: Rig
     assert len(said) == 1 and f"topic {later.source.name!r} does not exist" in said[0]
 
 
+@pytest.mark.all
 def test_a_line_that_begins_at_the_ends_is_begun_before_its_first_records_come(rig: Rig):
     """They would be no part of it, if the first run began only because of them."""
     spec = rig.pipeline("late", begin="latest", runs=Arrivals(min_records=5))
@@ -174,6 +176,7 @@ def test_a_line_that_begins_at_the_ends_is_begun_before_its_first_records_come(r
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig):
     spec = rig.pipeline("busy", max_records=4, slice_records=4, max_in_flight=2)
 
@@ -248,6 +251,7 @@ def test_slow_poll_requests_one_run(rig: Rig, monkeypatch):
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_pipelines_take_turns_for_worker_slots(rig: Rig):
     fast, slow, idle = rig.pipeline("fast"), rig.pipeline("slow"), rig.pipeline("idle")
     urgent = rig.pipeline("urgent", airflow={"default_args": {"priority_weight": 10}})
@@ -299,6 +303,7 @@ def test_large_backlog_gets_a_second_run_once_slices_have_slots(rig: Rig):
     asyncio.run(scenario())
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("lost", ["kafka", "ledger"])
 def test_a_server_that_is_lost_is_said_once_and_the_watch_goes_on_when_it_is_there(rig: Rig, lost: str, monkeypatch):
     monkeypatch.setattr("ratchet.source.client.TIMEOUT_MS", 200)

@@ -24,6 +24,7 @@ from .staging import SPEC, Log, appended, committed, planned, prepare, start, st
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.slow
 def test_it_is_the_same_in_a_process_of_its_own(ledger_url, ratchet):
     for arguments in (["status", "line"], ["status", "--json"], ["void", "line", "7", "--reason", "x"]):
         assert ratchet(*arguments) == ratchet(*arguments, PYTHONPATH=str(ROOT))
@@ -91,6 +92,7 @@ def test_the_history_says_a_vote_in_words(ledger, log, ratchet):
     assert not any("checksum" in line or "{" in line for line in votes)
 
 
+@pytest.mark.slow
 def test_what_is_final_is_refused_with_the_way_on(ledger, log, ratchet):
     start(ledger, SPEC, log, "a")
     assert ratchet("void", "line", "1", "--reason", "x")[0] == 0
@@ -100,6 +102,7 @@ def test_what_is_final_is_refused_with_the_way_on(ledger, log, ratchet):
     )
 
 
+@pytest.mark.slow
 def test_the_status_of_a_pipeline_whose_tables_were_never_made_says_so(ledger_url, ratchet):
     migrate(ledger_url, [])
     (answered,) = [each for each in json.loads(ratchet("status", "--json")[1]) if each["pipeline"] == "line"]
@@ -109,6 +112,7 @@ def test_the_status_of_a_pipeline_whose_tables_were_never_made_says_so(ledger_ur
     assert ratchet("status", "line")[1] == "line: the head is 0 of 0, no commit is recorded\n"
 
 
+@pytest.mark.slow
 def test_a_move_that_is_not_possible_is_one_line_and_exit_status_1(ledger, log, ratchet):
     status, out, err = ratchet("abort", "line", "7", "--reason", "x")
     assert (status, out) == (1, "") and err == "error RAT-403: pipeline line is not in the ledger yet\n"
@@ -123,6 +127,7 @@ def test_a_move_that_is_not_possible_is_one_line_and_exit_status_1(ledger, log, 
     assert ratchet("abort", "line", "one", "--reason", "x")[0] == 2
 
 
+@pytest.mark.slow
 def test_abort_begins_nothing_and_the_next_run_does(ledger, log, ratchet):
     begun = start(ledger, SPEC, log, "a")
     prepare(ledger, SPEC, begun)
@@ -148,6 +153,7 @@ def test_abort_begins_nothing_and_the_next_run_does(ledger, log, ratchet):
     assert state(ledger, 1) == State.ABORTED
 
 
+@pytest.mark.slow
 def test_a_line_is_paused_and_goes_on_and_every_command_that_looks_says_so(ledger, log, ratchet):
     log.stable = {0: 99, 1: 99}
     assert "pipeline line is not in the ledger yet" in ratchet("pause-at", "line", "--reason", "x")[2]
@@ -174,6 +180,7 @@ def test_a_line_is_paused_and_goes_on_and_every_command_that_looks_says_so(ledge
     assert "line is not paused, so nothing was changed" in ratchet("resume", "line", "--reason", "done")[2]
 
 
+@pytest.mark.slow
 def test_verify_ends_with_3_and_names_the_fault(ledger, log, ratchet):
     begun = start(ledger, SPEC, log, "a")
     prepare(ledger, SPEC, begun)
@@ -186,6 +193,7 @@ def test_verify_ends_with_3_and_names_the_fault(ledger, log, ratchet):
     assert any(check["faults"] for check in json.loads(ratchet("verify", "line", "--json")[1]))
 
 
+@pytest.mark.slow
 def test_a_loss_is_looked_for_in_the_topic_itself_which_the_environment_names(ledger, log, ratchet, kafka_properties):
     from kafka import KafkaAdminClient
     from kafka.admin import NewTopic
@@ -207,6 +215,7 @@ def test_a_loss_is_looked_for_in_the_topic_itself_which_the_environment_names(le
     ]
 
 
+@pytest.mark.slow
 def test_the_time_since_which_keys_are_elsewhere_has_a_zone(ledger, log, ratchet, kafka_properties):
     from kafka import KafkaAdminClient
     from kafka.admin import NewTopic
@@ -230,6 +239,7 @@ MISFITS = {
 }
 
 
+@pytest.mark.slow
 def test_migrate_does_what_it_can_and_one_pipeline_alone_where_it_is_asked(ledger, log, ratchet, tmp_path):
     committed(ledger, log, "a")
     (tmp_path / "misfits").mkdir()
@@ -254,6 +264,7 @@ def test_migrate_does_what_it_can_and_one_pipeline_alone_where_it_is_asked(ledge
     assert (status, out) == (1, "") and err.startswith("error RAT-101: misfits.three: cannot be imported: NameError")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("url", "said"),
     [
@@ -269,6 +280,7 @@ def test_a_ledger_that_cannot_be_reached_is_one_line_without_its_password(ratche
         assert "canary" not in out + err and "Traceback" not in err
 
 
+@pytest.mark.slow
 def test_a_range_is_replayed_taken_back_and_refused_in_words(ledger, log, ratchet):
     for run in "abc":
         committed(ledger, log, run)
@@ -291,6 +303,7 @@ def test_a_range_is_replayed_taken_back_and_refused_in_words(ledger, log, ratche
     assert ": replay by " in told and "cancelled: a mistake" in told
 
 
+@pytest.mark.slow
 def test_dead_letters_are_released_taken_back_and_refused_in_words(whole, ratchet):
     assert ratchet("release", "line")[0] == 2
     assert (
@@ -311,6 +324,7 @@ def test_dead_letters_are_released_taken_back_and_refused_in_words(whole, ratche
     assert ": release by " in ratchet("history", "line", "1")[1]
 
 
+@pytest.mark.slow
 def test_moves_print_documents_of_one_shape(ledger, log, ratchet):
     halt(ledger, log)
     status, out, _ = ratchet("retry", "line", "--json")
@@ -328,6 +342,7 @@ def completed(*words: str, **env: str) -> set[str]:
     return set(done.stdout.split())
 
 
+@pytest.mark.slow
 def test_a_shell_completes_pipelines_and_codes(tmp_path):
     assert {"RAT-301", "RAT-306"} <= completed("ratchet", "explain", "RAT-3")
     # A shell has no use for what is wrong with a spec.

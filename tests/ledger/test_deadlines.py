@@ -50,6 +50,7 @@ def test_an_epoch_that_is_open_after_its_deadline_is_aborted_and_a_prepared_one_
     assert commit(ledger, TIMED, again.claim).txids == (1, 2)
 
 
+@pytest.mark.slow
 def test_a_begin_aborts_what_is_overdue_though_nobody_renews_it(ledger, log):
     start(ledger, TIMED, log, "a")
     set_deadline_behind(ledger)
@@ -57,6 +58,7 @@ def test_a_begin_aborts_what_is_overdue_though_nobody_renews_it(ledger, log):
     assert state(ledger, 1) == State.ABORTED
 
 
+@pytest.mark.slow
 def test_a_deadline_that_passes_during_an_outage_is_no_failure_and_another_is(ledger, log):
     def misses_it(run: str, *errors: RatchetError) -> int:
         begun = start(ledger, SPEC, log, run)
@@ -78,6 +80,7 @@ def test_a_deadline_that_passes_during_an_outage_is_no_failure_and_another_is(le
     assert misses_it("d") == 2
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I6")
 def test_the_deadline_and_the_last_vote_that_race_have_one_winner(ledger, log):
     log.stable = {0: 400, 1: 400}

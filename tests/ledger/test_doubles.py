@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from sqlalchemy import func, select
 
 from ratchet.errors import Fenced
@@ -38,6 +39,7 @@ def at_once(*calls: Callable[[], object]) -> list[object]:
         return list(pool.map(one, calls))
 
 
+@pytest.mark.slow
 def test_a_begin_and_its_own_settle_at_once_leave_one_claim_that_is_ended_or_held(ledger, log, stages):
     log.stable = {0: 400, 1: 400}
     done = []
@@ -72,6 +74,7 @@ def test_two_runs_that_find_the_same_abandoned_work_at_once_adopt_it_once(ledger
     is_whole(ledger, *done)
 
 
+@pytest.mark.slow
 def test_commits_of_a_line_that_come_all_at_once_commit_each_once_and_in_order(ledger, log, stages):
     log.stable = {0: 400, 1: 400}
     done = []
@@ -93,6 +96,7 @@ def test_commits_of_a_line_that_come_all_at_once_commit_each_once_and_in_order(l
     is_whole(ledger, *done)
 
 
+@pytest.mark.slow
 def test_a_settle_of_the_run_beside_its_commit_changes_nothing_of_it(ledger, log, stages):
     log.stable = {0: 400, 1: 400}
     done = []
@@ -115,6 +119,7 @@ def test_a_settle_of_the_run_beside_its_commit_changes_nothing_of_it(ledger, log
     is_whole(ledger, *done)
 
 
+@pytest.mark.slow
 def test_a_settle_that_is_doubled_counts_one_failure(ledger, log, stages):
     log.stable = {0: 400, 1: 400}
     for n in range(ROUNDS):

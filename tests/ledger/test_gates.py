@@ -50,6 +50,7 @@ def verdicts(ledger) -> list[dict]:
         return [row.detail["gates"] for row in found]
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(("number", "passes"), [(3, True), (4, False)])
 def test_too_many_dead_letters_are_a_no_with_its_numbers(ledger, log, number, passes):
     spec = gated(MaxDeadLetters(0.3))
@@ -83,6 +84,7 @@ def test_a_change_in_rows_against_the_last_transactions_is_a_no(ledger, log):
     assert head(ledger) == 3
 
 
+@pytest.mark.slow
 def test_a_condition_sees_exactly_the_voted_rows_and_other_tables(ledger, log):
     counts = "(select count(*) from rows) = 20 and (select sum(n) from totals) = 20"
     asked = f"{counts} and not exists (select from dead_letters)"
@@ -96,6 +98,7 @@ def test_a_condition_sees_exactly_the_voted_rows_and_other_tables(ledger, log):
     assert appended(ledger) == planned(begun)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "why"),
     [
@@ -115,6 +118,7 @@ def test_a_condition_that_is_not_true_is_a_no(ledger, log, sql, why):
     assert (state(ledger, 1), appended(ledger)) == (State.ABORTED, [])
 
 
+@pytest.mark.slow
 def test_gates_are_asked_once_an_epoch_and_anew_in_the_next(ledger, log):
     spec = gated(Condition("even", "(select count(*) from rows) = 4"))
     begun = start(ledger, spec, log, "a")
@@ -147,6 +151,7 @@ def test_a_successor_is_not_taken_along_before_its_gates_have_said_yes(ledger, l
     assert appended(ledger) == planned(first)
 
 
+@pytest.mark.slow
 def test_an_epoch_that_began_while_the_gates_were_asked_is_not_committed_unseen(ledger, log, monkeypatch):
     """Between the verdict and the commit lock a person aborts, and another run prepares other rows."""
     spec = gated(Condition("whole", "(select count(*) from rows) = 20"))
@@ -166,6 +171,7 @@ def test_an_epoch_that_began_while_the_gates_were_asked_is_not_committed_unseen(
     assert (head(ledger), appended(ledger)) == (0, [])
 
 
+@pytest.mark.slow
 def test_a_judged_successor_is_taken_along(ledger, log):
     spec = gated(MaxDeadLetters(0.5))
     first, second = start(ledger, spec, log, "a"), start(ledger, spec, log, "b")
@@ -189,6 +195,7 @@ def test_the_sums_of_a_gate_name_only_sinks_that_there_are():
         )
 
 
+@pytest.mark.slow
 def test_who_comes_to_ask_the_gates_when_all_is_committed_is_told_nothing(ledger, log):
     spec = gated(Condition("whole", "(select count(*) from rows) = 20"))
     begun = start(ledger, spec, log, "a")

@@ -46,6 +46,7 @@ _OF_TRY = {name: writers.c[name] for name in ("pipeline", "txid", "revision", "e
 # Two tries of one slice, both to their end.
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("order", ["the new one first", "the old one first"])
 def test_of_two_tries_that_both_finish_the_newer_counts_whichever_is_first(ledger, log, stages, order):
     begun = start(ledger, SPEC, log, "a")
@@ -67,6 +68,7 @@ def test_of_two_tries_that_both_finish_the_newer_counts_whichever_is_first(ledge
     is_whole(ledger, begun)
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.invariant("I6")
 @pytest.mark.parametrize("order", ["the new one first", "the old one first"])
 def test_what_a_try_had_staged_before_it_was_overtaken_is_not_part_of_the_delta(ledger, log, stages, order):
@@ -154,6 +156,7 @@ ENDS = [newer_try, voted_by_another, aborted, begun_anew, committed, being_revis
 each_end = pytest.mark.parametrize("end", ENDS, ids=lambda e: e.__name__)
 
 
+@pytest.mark.slow
 @each_end
 def test_a_try_that_begins_to_stage_after_its_end_stages_and_votes_nothing(ledger, log, stages, end):
     begun = start(ledger, SPEC, log, "a")
@@ -169,6 +172,7 @@ def test_a_try_that_begins_to_stage_after_its_end_stages_and_votes_nothing(ledge
     is_whole(ledger, *there)
 
 
+@pytest.mark.slow
 @each_end
 def test_a_try_whose_end_comes_while_its_rows_are_on_their_way_stages_nothing(ledger, log, stages, end):
     begun = start(ledger, SPEC, log, "a")
@@ -195,6 +199,7 @@ def before_writers_are_read(ledger, do: Callable[[], object]) -> Iterator[None]:
     assert is_done
 
 
+@pytest.mark.slow
 @each_end
 def test_a_vote_whose_rows_are_discarded_while_it_looks_at_them_comes_too_late(ledger, log, stages, end):
     begun = start(ledger, SPEC, log, "a")
@@ -205,6 +210,7 @@ def test_a_vote_whose_rows_are_discarded_while_it_looks_at_them_comes_too_late(l
     is_whole(ledger, *there)
 
 
+@pytest.mark.slow
 def test_a_vote_that_is_repeated_while_its_transaction_commits_was_cast_already(ledger, log, stages):
     begun = start(ledger, SPEC, log, "a")
     work = a_try(ledger, begun)
@@ -215,6 +221,7 @@ def test_a_vote_that_is_repeated_while_its_transaction_commits_was_cast_already(
     is_whole(ledger, begun)
 
 
+@pytest.mark.slow
 @each_end
 def test_a_try_that_has_staged_all_votes_too_late(ledger, log, stages, end):
     begun = start(ledger, SPEC, log, "a")
@@ -228,6 +235,7 @@ def test_a_try_that_has_staged_all_votes_too_late(ledger, log, stages, end):
     is_whole(ledger, *there)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I6", "I7")
 def test_after_a_late_vote_of_an_old_epoch_the_new_one_commits_the_same_slices(ledger, log, stages):
     begun = start(ledger, SPEC, log, "a")
@@ -242,6 +250,7 @@ def test_after_a_late_vote_of_an_old_epoch_the_new_one_commits_the_same_slices(l
     is_whole(ledger, again)
 
 
+@pytest.mark.slow
 def test_a_try_that_is_stopped_before_its_last_word_holds_up_an_abort_for_its_idle_time_only(
     ledger, log, stages, monkeypatch
 ):

@@ -105,6 +105,7 @@ def test_lost_records_of_a_plan_are_taken_out_of_what_has_not_voted(ledger, log)
     assert appended(ledger) == [row for row in planned(begun) if row[0] == 0 or row[1] >= 4]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_a_line_goes_on_with_every_new_record_where_a_log_was_cut(ledger, log):
     first = start(ledger, SPEC, log, "a")
@@ -161,6 +162,7 @@ def test_a_line_goes_on_with_every_new_record_where_a_log_was_cut(ledger, log):
     assert [fault for check in verify(ledger, SPEC) for fault in check.faults] == []
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_a_cut_is_where_the_log_ends_and_not_where_a_transaction_hangs(ledger, log):
     first = start(ledger, SPEC, log, "a")
@@ -181,6 +183,7 @@ def test_a_cut_is_where_the_log_ends_and_not_where_a_transaction_hangs(ledger, l
     assert min(r.from_offset for part in third.slices for r in part.ranges if r.partition == 0) == 8
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_a_loss_is_not_accepted_by_an_answer_from_before_a_plan(ledger, log):
     start(ledger, SPEC, log, "a")
@@ -196,6 +199,7 @@ def test_a_loss_is_not_accepted_by_an_answer_from_before_a_plan(ledger, log):
         accept_loss(ledger, SPEC, meanwhile, "it looks so", "somebody")
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_a_line_goes_on_with_a_topic_that_was_made_again(ledger, log):
     first = start(ledger, SPEC, log, "a")
@@ -228,6 +232,7 @@ def test_a_line_goes_on_with_a_topic_that_was_made_again(ledger, log):
         accept_loss(ledger, SPEC, log.offsets, "again", "somebody")
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_what_a_cut_log_has_lost_is_not_begun_anew_with_other_code(ledger, log):
     begun = start(ledger, SPEC, log, "a")
@@ -241,6 +246,7 @@ def test_what_a_cut_log_has_lost_is_not_begun_anew_with_other_code(ledger, log):
         begin(ledger, other, Run("dag", "b"), log.offsets, always_active)
 
 
+@pytest.mark.slow
 def test_a_loss_is_not_looked_for_in_a_topic_of_another_name(ledger, log):
     start(ledger, SPEC, log, "a")
     log.topic, log.topic_id, log.beginning = "u", "second", {0: 7, 1: 7}
@@ -253,6 +259,7 @@ def test_a_loss_is_not_looked_for_in_a_topic_of_another_name(ledger, log):
         assert conn.execute(select(losses)).all() == []
 
 
+@pytest.mark.slow
 def test_a_slice_of_which_nothing_is_left_keeps_its_place(ledger, log):
     fail(ledger, log, "a")
     abort(ledger, SPEC, 1, "its records are gone", "somebody")
@@ -264,6 +271,7 @@ def test_a_slice_of_which_nothing_is_left_keeps_its_place(ledger, log):
         assert conn.execute(select(slices.c.ranges).where(slices.c.epoch == 2, slices.c.slice == 0)).scalar_one() == []
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I10")
 def test_a_prepared_transaction_is_finished_without_kafka(ledger, log):
     first = start(ledger, SPEC, log, "a")

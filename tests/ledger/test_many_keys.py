@@ -19,6 +19,8 @@ from ratchet.protocol.votes import cast_vote, take_try
 
 from .staging import Log, positions, start, vote_of, write_all
 
+pytestmark = pytest.mark.slow
+
 KEYS = 20_000
 SECONDS = 10.0
 """Twenty times what a commit takes, and a third of what it took when all keys were compared with all."""

@@ -81,6 +81,7 @@ def test_after_max_failures_the_line_halts_and_every_run_says_why_and_what_to_do
     assert (appended(ledger), head(ledger)) == ([], 0)
 
 
+@pytest.mark.slow
 def test_a_failure_is_counted_once_by_whoever_finds_it(ledger, log):
     start(ledger, SPEC, log, "a")
     ends = [settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="killed") for _ in range(2)]
@@ -96,6 +97,7 @@ def test_a_failure_is_counted_once_by_whoever_finds_it(ledger, log):
         begin(ledger, SPEC, Run("dag", "d"), log.offsets, lambda *_: False)
 
 
+@pytest.mark.slow
 def test_being_fenced_or_skipped_or_prepared_is_no_failure(ledger, log):
     first = start(ledger, SPEC, log, "a")
     prepare(ledger, SPEC, first)
@@ -106,6 +108,7 @@ def test_being_fenced_or_skipped_or_prepared_is_no_failure(ledger, log):
         assert read_transaction(conn, "line", 1).failures == 0
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.invariant("I10")
 @pytest.mark.parametrize("outage", OUTAGES)
 def test_servers_that_do_not_answer_are_no_failure_however_often(ledger, log, outage):
@@ -141,6 +144,7 @@ def test_servers_that_do_not_answer_are_no_failure_however_often(ledger, log, ou
     assert left.row.halted_at and "is halted at transaction 1" in str(left)
 
 
+@pytest.mark.slow
 def test_clearing_the_halted_run_resumes_it_and_what_waited_goes_on(ledger, log):
     first, second = halted(ledger, log)
     again = start(ledger, SPEC, log, "c", 1)
@@ -150,6 +154,7 @@ def test_clearing_the_halted_run_resumes_it_and_what_waited_goes_on(ledger, log)
     assert appended(ledger) == planned(first, second)
 
 
+@pytest.mark.slow
 def test_who_was_settled_takes_no_more_tries(ledger, log):
     first = start(ledger, SPEC, log, "a")
     prepared = start(ledger, SPEC, log, "b")
@@ -179,6 +184,7 @@ def test_retry_lifts_the_halt_and_the_next_run_of_any_kind_goes_on(ledger, log):
     assert appended(ledger) == planned(first, second)
 
 
+@pytest.mark.slow
 def test_what_is_abandoned_before_a_halt_is_adopted_and_what_is_behind_it_waits(ledger, log):
     starts = [start(ledger, SPEC, log, run) for run in ("one", "two", "three", "four")]
     prepare(ledger, SPEC, starts[3])
@@ -199,6 +205,7 @@ def test_what_is_abandoned_before_a_halt_is_adopted_and_what_is_behind_it_waits(
     assert "waiting for transaction 2: line is halted at transaction 2" in commit(ledger, SPEC, starts[3].claim).message
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I3")
 def test_void_in_its_turn_commits_what_is_prepared_behind_and_passes_over_other_voids(ledger, log):
     log.stable = {0: 200, 1: 200}
@@ -223,6 +230,7 @@ def test_void_in_its_turn_commits_what_is_prepared_behind_and_passes_over_other_
         assert history.verify(conn, SPEC.name) == []
 
 
+@pytest.mark.slow
 def test_void_lifts_the_halt_in_the_same_database_transaction(ledger, log):
     _, second = halted(ledger, log)
     assert lines_of(void(ledger, SPEC, 1, "given up", "somebody"))[1] == "the head is 2; unblocked and committed: 2"
@@ -230,6 +238,7 @@ def test_void_lifts_the_halt_in_the_same_database_transaction(ledger, log):
     assert start(ledger, SPEC, log, "d").how == "allocated"
 
 
+@pytest.mark.slow
 def test_a_dry_run_says_what_would_be_and_changes_nothing(ledger, log):
     first = start(ledger, SPEC, log, "a")
     prepare(ledger, SPEC, first)
@@ -238,6 +247,7 @@ def test_a_dry_run_says_what_would_be_and_changes_nothing(ledger, log):
     assert commit(ledger, SPEC, first.claim).txids == (1,)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I3")
 def test_a_void_and_a_commit_that_race_have_one_winner(ledger, log):
     log.stable = {0: 400, 1: 400}
@@ -268,6 +278,7 @@ def test_a_void_and_a_commit_that_race_have_one_winner(ledger, log):
     assert head(ledger) == 8
 
 
+@pytest.mark.slow
 def test_an_aborted_epoch_counts_for_nothing_and_is_begun_anew(ledger, log):
     first = start(ledger, SPEC, log, "a")
     prepare(ledger, SPEC, first)
@@ -285,6 +296,7 @@ def test_an_aborted_epoch_counts_for_nothing_and_is_begun_anew(ledger, log):
     assert appended(ledger) == planned(again)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I6")
 def test_a_vote_of_no_aborts_with_its_reason_and_only_the_current_try_may_cast_it(ledger, log):
     begun = start(ledger, SPEC, log, "a")

@@ -30,6 +30,7 @@ def test_a_whole_line_is_whole_to_a_reader(look):
     assert look() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("tear", "seen"),
     [

@@ -126,6 +126,7 @@ def test_the_old_result_stays_until_the_revision_commits_and_nothing_of_it_after
     assert contents(ledger, SPEC) == after
 
 
+@pytest.mark.slow
 def test_a_revision_neither_waits_for_a_turn_nor_holds_up_live_transactions(ledger, log):
     committed(ledger, log, "a")
     slow = start(ledger, SPEC, log, "b")
@@ -140,6 +141,7 @@ def test_a_revision_neither_waits_for_a_turn_nor_holds_up_live_transactions(ledg
     assert head(ledger) == 3
 
 
+@pytest.mark.slow
 def test_a_revision_that_fails_leaves_the_old_result_and_never_halts_the_line(ledger, log):
     committed(ledger, log, "a")
     before = contents(ledger, SPEC)
@@ -168,6 +170,7 @@ def test_a_revision_that_fails_leaves_the_old_result_and_never_halts_the_line(le
     assert start(ledger, SPEC, log, "a", 2).claim.revision == 2
 
 
+@pytest.mark.slow
 def test_a_newer_revision_supersedes_one_that_another_run_has_adopted(ledger, log):
     committed(ledger, log, "a")
     first = start(ledger, SPEC, log, "a", 1)
@@ -207,6 +210,7 @@ def test_an_older_revision_never_replaces_a_newer_one(ledger, log):
     assert contents(ledger, SPEC) == before
 
 
+@pytest.mark.slow
 def test_beyond_keep_deltas_a_revision_is_refused_with_the_reason(ledger, log):
     committed(ledger, log, "a")
     committed(ledger, log, "b")
@@ -224,6 +228,7 @@ def test_beyond_keep_deltas_a_revision_is_refused_with_the_reason(ledger, log):
     assert contents(ledger, SPEC) == before
 
 
+@pytest.mark.slow
 def test_compaction_goes_by_steps_and_what_one_had_no_time_for_is_left_to_the_next(ledger, log, monkeypatch):
     begun = [committed(ledger, log, run) for run in "abcd"]
     before, keep = contents(ledger, SPEC), SPEC.model_copy(update={"keep_deltas": timedelta(0)})
@@ -253,6 +258,7 @@ def deltas_of(ledger: Ledger) -> int:
         return sum(conn.execute(select(func.count()).select_from(table)).scalar_one() for table in keyed)
 
 
+@pytest.mark.slow
 def test_only_some_tasks_of_a_committed_run_are_not_a_revision(ledger, log):
     committed(ledger, log, "a")
     before = contents(ledger, SPEC)
@@ -265,6 +271,7 @@ def test_only_some_tasks_of_a_committed_run_are_not_a_revision(ledger, log):
     assert contents(ledger, SPEC) == before
 
 
+@pytest.mark.slow
 def test_a_cleared_run_whose_transaction_another_has_committed_says_which(ledger, log):
     start(ledger, SPEC, log, "a")
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="killed")
@@ -275,6 +282,7 @@ def test_a_cleared_run_whose_transaction_another_has_committed_says_which(ledger
     assert skipped.reason == Skip.COMMITTED_BY_ANOTHER and "committed by run b. Clear that run" in skipped.message
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I6", "I7")
 def test_a_late_vote_of_the_original_changes_nothing_in_its_revision(ledger, log):
     begun = start(ledger, SPEC, log, "a")
@@ -296,6 +304,7 @@ def do_late(ledger: Ledger, begun):
     return lambda: cast_vote(ledger, SPEC, token, vote_of(SPEC, work, {}))
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I4")
 def test_a_reader_sees_the_old_result_or_the_new_and_never_a_mix(ledger, log):
     """I4 with revisions going on: each version gives all its rows one value."""
@@ -340,6 +349,7 @@ def _all_alike(version: int, partition: int) -> dict[str, list[dict]]:
     }
 
 
+@pytest.mark.slow
 def test_a_revision_of_a_voided_transaction_makes_it_committed(ledger, log):
     voided = start(ledger, SPEC, log, "a")
     void(ledger, SPEC, 1, "broken records", "somebody")

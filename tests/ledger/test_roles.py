@@ -127,6 +127,7 @@ def test_the_pipelines_role_does_whole_transactions_a_revision_a_compaction_and_
         assert conn.execute("select max(revision) from ratchet.transactions").fetchone() == (1,)
 
 
+@pytest.mark.slow
 def test_only_the_owner_drops_a_line_also_the_stages_that_the_pipelines_role_has_made(granted):
     with Ledger(granted.url(granted.pipeline)) as ledger:
         transact(ledger, "one")
@@ -150,6 +151,7 @@ def test_only_the_owner_drops_a_line_also_the_stages_that_the_pipelines_role_has
         assert transact(ledger, "one") == 1
 
 
+@pytest.mark.slow
 def test_a_checkout_that_migrates_its_own_pipelines_takes_no_right_and_gives_them_to_all(granted):
     """Each of two checkouts knows one of the pipelines."""
     with psycopg.connect(granted.superuser, autocommit=True) as conn:
@@ -204,6 +206,7 @@ NOT_FOR_PIPELINES = [
 ]
 
 
+@pytest.mark.slow
 def test_the_pipelines_role_can_do_nothing_else(granted):
     assert [said for said in NOT_FOR_PIPELINES if not granted.is_refused(granted.pipeline, said)] == []
 
@@ -224,10 +227,12 @@ NOT_FOR_READERS = [
 ]
 
 
+@pytest.mark.slow
 def test_the_readers_role_can_do_nothing_else(granted):
     assert [said for said in NOT_FOR_READERS if not granted.is_refused(granted.reader, said)] == []
 
 
+@pytest.mark.slow
 def test_the_readers_role_reads_every_sink_and_the_whole_ledger_but_no_stage(granted):
     with Ledger(granted.url(granted.pipeline)) as ledger:
         transact(ledger, "run")
@@ -247,6 +252,7 @@ def test_every_exception_names_a_table_of_the_ledger():
     assert set(RIGHTS) - {"alembic_version"} <= {table.name for table in metadata.tables.values()}
 
 
+@pytest.mark.slow
 def test_what_was_granted_too_widely_before_is_taken_back(granted):
     with psycopg.connect(granted.url(granted.owner)) as conn:
         for role in map(sql.Identifier, (granted.pipeline, granted.reader)):
@@ -259,6 +265,7 @@ def test_what_was_granted_too_widely_before_is_taken_back(granted):
     assert granted.is_refused(granted.reader, "update ratchet.heads set txid = 0")
 
 
+@pytest.mark.slow
 def test_a_second_grant_in_the_midst_of_a_transaction_changes_nothing_for_it(granted):
     with Ledger(granted.url(granted.pipeline)) as ledger:
         begun = start(ledger, LINE, Log(), "run")
@@ -267,6 +274,7 @@ def test_a_second_grant_in_the_midst_of_a_transaction_changes_nothing_for_it(gra
         assert isinstance(commit(ledger, LINE, begun.claim), Committed)
 
 
+@pytest.mark.slow
 def test_stages_from_before_there_was_a_role_are_handed_over(roles):
     roles.migrate()
     with Ledger(roles.url(roles.owner)) as ledger:
@@ -283,6 +291,7 @@ def test_stages_from_before_there_was_a_role_are_handed_over(roles):
         assert conn.execute("select count(*) from pg_tables where schemaname = 'ratchet_stage'").fetchone() == (0,)
 
 
+@pytest.mark.slow
 def test_roles_that_no_grant_would_limit_are_refused(roles, postgres):
     roles.migrate()
     for role in ("nobody knows it", urlsplit(postgres.ledger_url).username, roles.owner):
@@ -295,6 +304,7 @@ def test_roles_that_no_grant_would_limit_are_refused(roles, postgres):
         roles.grant(roles.reader, roles.reader)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("held", [[], ["select"]])
 def test_a_table_that_another_role_owns_and_has_not_granted_is_named(roles, held):
     roles.migrate()
@@ -307,6 +317,7 @@ def test_a_table_that_another_role_owns_and_has_not_granted_is_named(roles, held
         roles.grant(roles.pipeline)
 
 
+@pytest.mark.slow
 def test_a_table_of_another_line_that_cannot_be_granted_holds_up_nobody(roles):
     roles.migrate()
     with psycopg.connect(roles.superuser) as conn:

@@ -92,6 +92,7 @@ def prepared(ledger, log, run: str) -> Begun:
     return begun
 
 
+@pytest.mark.slow
 def test_a_committer_that_is_stopped_before_the_lock_holds_up_nobody_and_then_finds_it_done(ledger, log, committer):
     first, second = (prepared(ledger, log, run) for run in "ab")
     stopped = committer(first.claim, BEFORE_THE_LOCK)
@@ -104,6 +105,7 @@ def test_a_committer_that_is_stopped_before_the_lock_holds_up_nobody_and_then_fi
     is_whole(ledger, first, second, third)
 
 
+@pytest.mark.slow
 def test_a_committer_that_is_stopped_in_the_midst_shows_nothing_and_goes_on_as_the_only_one(ledger, log, committer):
     first, second = (prepared(ledger, log, run) for run in "ab")
     stopped = committer(first.claim, IN_THE_MIDST)
@@ -118,6 +120,7 @@ def test_a_committer_that_is_stopped_in_the_midst_shows_nothing_and_goes_on_as_t
     is_whole(ledger, first, second)
 
 
+@pytest.mark.slow
 def test_when_a_committer_that_is_stopped_in_the_midst_is_killed_the_others_go_on(ledger, log, committer):
     first, second = (prepared(ledger, log, run) for run in "ab")
     stopped = committer(first.claim, IN_THE_MIDST)
@@ -130,6 +133,7 @@ def test_when_a_committer_that_is_stopped_in_the_midst_is_killed_the_others_go_o
     is_whole(ledger, first, second)
 
 
+@pytest.mark.slow
 def test_a_committer_that_stays_stopped_in_the_midst_is_ended_by_postgresql(ledger, log, committer):
     """Nobody has to find and kill it; when it goes on after all, it says that it changed nothing."""
     first, second = (prepared(ledger, log, run) for run in "ab")
@@ -140,6 +144,7 @@ def test_a_committer_that_stays_stopped_in_the_midst_is_ended_by_postgresql(ledg
     is_whole(ledger, first, second)
 
 
+@pytest.mark.slow
 def test_a_reader_may_be_idle_and_a_writer_may_not(ledger):
     query = text("select current_setting('idle_in_transaction_session_timeout')")
     with ledger.begin() as writer, ledger.snapshot() as reader:

@@ -252,6 +252,7 @@ def says_what_to_do(error: LedgerUnreachable, in_commit: bool) -> None:
         assert "this step changed nothing" in str(error) and "Check that PostgreSQL is running" in str(error)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I12")
 @pytest.mark.parametrize(
     "operation",
@@ -309,6 +310,7 @@ WHOLE = [
 """They take minutes, in test-all; how an answer fails to come is the same for every call."""
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.invariant("I12")
 @pytest.mark.parametrize(
     ("operation", "losses"),
@@ -337,6 +339,7 @@ def test_whatever_is_lost_of_a_commit_its_outcome_is_unknown_and_the_same_call_r
     line.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", TIDY, ids=lambda o: o.__name__)
 def test_a_loss_of_the_tidying_up_does_not_deny_what_was_done(line, operation):
     call, done = operation(line)
@@ -374,6 +377,7 @@ def call_beside(line: Line, call: Call, held) -> tuple[object, bool]:
         return again.result(), met
 
 
+@pytest.mark.slow
 def test_a_ledger_that_cannot_be_reached_says_that_nothing_was_changed(line):
     call, done = one_commit(line)
     line.proxy.refuse(True)
@@ -385,6 +389,7 @@ def test_a_ledger_that_cannot_be_reached_says_that_nothing_was_changed(line):
     line.check()
 
 
+@pytest.mark.slow
 def test_a_committed_answer_that_arrived_whole_is_a_success(line):
     """The connection is lost right behind it."""
     call, done = last_vote(line)

@@ -23,7 +23,7 @@ def run_tests(arguments: list[str]) -> None:
     copy = install(LOCK, PYTHON, f"{broker.JARS}/.installed")
     os.environ["RATCHET_POSTGRES_BIN"] = str(postgres.link_programs(copy / ".postgres"))
     paths = "tests/oldest/kafka_suite.py tests/ledger tests/acceptance"
-    run_pytest(copy, paths, "-p", "tests.oldest.plugin", "--quick", *arguments)
+    run_pytest(copy, paths, "-p", "tests.oldest.plugin", *arguments)
 
 
 if __name__ == "__main__":

@@ -51,7 +51,7 @@ def test_every_dry_run_has_joined():
     assert joined == set(dry_run_commands()), "Call it through Operator._command, and add it to EVERY_COMMAND."
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_every_dry_run_predicts_its_command(operator):
     for name, steps in EVERY_COMMAND.items():
         apply(operator, *steps)
@@ -59,14 +59,14 @@ def test_every_dry_run_predicts_its_command(operator):
     assert operator.compared["previewed rows"] == 2
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(("sink", "retention"), [("Upsert", "compact"), (EXPIRING, "expire")])
 def test_attach_predicts_an_undeliverable_backlog(operator, sink, retention):
     apply(operator, ("deploy", [(sink, "Table")]), COMMIT, DETACH, COMMIT, (retention,))
     assert perform(operator, "attach", STORE) == REFUSED
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("committer", [None, "Committer, not revisable"])
 def test_accepted_loss_recommends_only_a_possible_replay(operator, committer):
     apply(operator, ("deploy", [("Append", None), (DIRECT, "Parquet files")], committer))
@@ -75,7 +75,7 @@ def test_accepted_loss_recommends_only_a_possible_replay(operator, committer):
     apply(operator, ("attach_from_here", STORE))
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_repair_is_not_recommended_for_rows_with_different_columns(operator):
     apply(operator, ("deploy", [(DIRECT, "Parquet files"), ("Append", "Custom, not revisable")]), COMMIT, COMMIT)
     apply(operator, ("add_column", "sink_0"), ("release", 2, "die"), ("lose_unpublished_files", STORE))
@@ -86,7 +86,7 @@ def test_repair_is_not_recommended_for_rows_with_different_columns(operator):
     operator.check_verify()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_late_release_predicts_a_queued_release(postgres, tmp_path):
     with ClosingOperator(Servers(tmp_path, postgres.ledger_url), dry_runs=True) as operator:
         apply(operator, ("deploy", [("Append", None)]), COMMIT, COMMIT, COMMIT)
@@ -95,7 +95,7 @@ def test_late_release_predicts_a_queued_release(postgres, tmp_path):
         assert perform(operator, "release", row["max"], "wait", True) == REFUSED
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("keeps_notes", [True, False])
 def test_replay_after_a_field_was_renamed(operator, keeps_notes):
     apply(operator, ("deploy", [("Append", "Table")]), ("add_column", "sink_0"), COMMIT)
@@ -108,7 +108,7 @@ def test_replay_after_a_field_was_renamed(operator, keeps_notes):
     assert [row["_txid"] for row in with_notes] == ([1, 2] if keeps_notes else [2])
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_status_withdraws_the_advice_of_a_stopped_replay(operator):
     apply(operator, ("deploy", [("First", None)]), COMMIT, ("rename_field", RENAMED))
     assert perform(operator, "replay", 1) == REFUSED and "--from 1 --accept-loss" in status_text(operator)

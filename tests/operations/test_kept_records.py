@@ -7,7 +7,7 @@ from .kept_oracle import EXPIRED, FOREVER, OFF
 from .machine import APPLIED, REFUSED, perform
 from .servers import Servers
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 
 STORE, COMMIT, MAINTAIN = "store_00", ("commit_records", (2, 2, 2)), ("maintain_kept",)
 KEEP, ERASE = ("keep_records", FOREVER), ("erase_records", {"_partition": "1", "_offset": "0"})

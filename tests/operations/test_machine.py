@@ -27,6 +27,7 @@ OTHER_COMMANDS = {
 """They change no pipeline's ledger or stores."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [2, 3])
 def test_sequence_matches_the_oracle(postgres, tmp_path, seed):
     result = run_sequence(Servers(tmp_path, postgres.ledger_url), 30, seed)

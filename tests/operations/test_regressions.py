@@ -86,7 +86,7 @@ def test_upkeep_and_pruning_spare_pending_work(postgres, tmp_path, lake):
         operator.check_verify()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_replay_of_a_file_from_which_delta_rs_deleted_rows(postgres, tmp_path):
     with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
         perform(operator, "deploy", [(DIRECT, "DeltaLake")])
@@ -96,6 +96,7 @@ def test_replay_of_a_file_from_which_delta_rs_deleted_rows(postgres, tmp_path):
         operator.check_verify()
 
 
+@pytest.mark.slow
 def test_erasure_in_a_removed_and_pruned_sink_names_a_remedy(postgres, tmp_path):
     with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
         perform(operator, "deploy", [("Append", None)])

@@ -7,7 +7,7 @@ from .oracle import TOTALS
 from .servers import Servers
 from .steps import Operator
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 
 COMMIT = ("commit_records", (2, 2, 2))
 STEPS = [

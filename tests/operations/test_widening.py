@@ -19,7 +19,7 @@ def servers():
         yield running
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("skips", [False, True])
 def test_widening_waits_for_a_detached_table_without_skips(postgres, tmp_path, skips):
     with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:

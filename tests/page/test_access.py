@@ -18,7 +18,7 @@ from tests.page_routes import api_routes
 
 from .conftest import As, made_anew
 
-pytestmark = pytest.mark.all
+pytestmark = pytest.mark.slow
 
 READS = {
     "/pipelines": {},

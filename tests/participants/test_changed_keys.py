@@ -53,6 +53,7 @@ def out(tmp_path):
     return Observer(tmp_path)
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("kind", SINKS)
 def test_replay_sends_only_changes(sandbox, out, kind):
     box = sandbox(spec_of(out.to, kind), deliver=True)
@@ -111,6 +112,7 @@ def test_catch_up_mixes_commits_and_replays(sandbox, out):
     assert out.received() == "b d"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gap", ["from here", pytest.param("added later", marks=pytest.mark.all)])
 def test_replay_fills_a_gap_once(sandbox, out, gap):
     box = sandbox(spec_of(out.to if gap == "from here" else ()), deliver=True)

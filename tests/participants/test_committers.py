@@ -53,6 +53,7 @@ def records(*pairs):
     return [{"k": k, "v": v} for k, v in pairs]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_the_histogram_example_is_right_after_commits_and_replays(sandbox):
     box, chance, history = sandbox(word_counts.PIPELINE, setup=word_counts.SETUP), random.Random(3), {}
@@ -89,6 +90,7 @@ def test_the_overdraft_example_depends_on_order_and_refuses_revisions(sandbox):
             revise(2)
 
 
+@pytest.mark.slow
 def test_rows_added_and_removed_of_each_sink(sandbox):
     def spec(kind):
         sinks = (
@@ -230,6 +232,7 @@ def assert_fails(box, action, marker, message):
     assert box.query("select from audit union all select from totals") == []
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I3")
 def test_a_failure_names_its_line_and_leaves_nothing(sandbox):
     box = sandbox(spec_of(), setup=SETUP)
@@ -281,6 +284,7 @@ def test_a_transient_database_error_keeps_the_transaction_prepared(sandbox):
     assert len(box.query("select from audit")) == 1
 
 
+@pytest.mark.all
 def test_a_private_pipeline_reports_no_values_and_verify_finds_an_omitted_call(sandbox, capsys):
     spec = spec_of(First("totals", key="k string", columns="v int"), private=True)
     box = sandbox(spec, setup=SETUP)

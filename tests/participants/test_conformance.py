@@ -81,6 +81,7 @@ def test_a_correct_key_value_store_passes(tmp_path, total):
     assert len(list(tmp_path.iterdir())) > 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "scenario"),
     [

@@ -58,7 +58,7 @@ def test_drift_is_reported_until_it_is_resolved(sandbox, log):
     assert reported(box) == ([], [0, 0]) and box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_private_pipeline_only_counts_undeclared_fields(sandbox, log):
     box = sandbox(PIPELINE.model_copy(update={"private": True}))
     box.commit([OLD | {"ana@example.com": 1, "li@example.com": 2}])
@@ -67,7 +67,7 @@ def test_private_pipeline_only_counts_undeclared_fields(sandbox, log):
     assert "example" not in str([lines, log, box.query("table ratchet.slices"), box.query("table ratchet.events")])
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_report_outlasts_a_release_but_not_a_change_to_private(sandbox):
     box = sandbox(PIPELINE)
     box.commit([NEW, b"invalid"])
@@ -78,7 +78,7 @@ def test_report_outlasts_a_release_but_not_a_change_to_private(sandbox):
     assert [(each.undeclared_count, each.undeclared) for each in box.drift()] == [(1, ())]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_release_reports_no_vanished_field(sandbox, log):
     def spec(columns):
         return Pipeline(name="p", source=Topic("t", value=Json(columns)), sinks=[Append("tips", columns="tip int")])
@@ -90,7 +90,7 @@ def test_release_reports_no_vanished_field(sandbox, log):
     assert len(box.query("table tips")) == 2 and not log and not box.drift()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_old_transactions_and_those_of_earlier_releases_are_left_out(sandbox, monkeypatch):
     monkeypatch.setattr(drift, "WINDOW", 2)
     box = sandbox(PIPELINE)
@@ -102,7 +102,7 @@ def test_old_transactions_and_those_of_earlier_releases_are_left_out(sandbox, mo
     assert box.drift() == ()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_routes_with_totals_drift_and_widen_separately(sandbox, log):
     def shop(key, amount, **options):
         columns = f"{key}, {amount}"
@@ -139,7 +139,7 @@ def test_routes_with_totals_drift_and_widen_separately(sandbox, log):
     assert box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_log_names_a_vanished_field_once_unless_it_is_ignored(sandbox, log, monkeypatch):
     source = PIPELINE.source.model_copy(update={"ignored_fields": ("quantity",)})
     box = sandbox(PIPELINE.model_copy(update={"source": source}))

@@ -9,6 +9,8 @@ from tests.unit.test_docs import blocks
 
 from .readers import tuples
 
+pytestmark = pytest.mark.all
+
 GUIDE = Path(__file__).parents[2] / "docs" / "guides" / "participants.md"
 NAMES = {}
 for language, _, text in blocks(GUIDE):

@@ -71,6 +71,7 @@ def test_each_row_is_checked_against_its_own_topic(routed, kafka_properties):
     assert ids(kafka_properties, large, small) == [[0], [4]]
 
 
+@pytest.mark.all
 def test_an_unchecked_row_for_an_unknown_topic_stops_the_delivery(routed, kafka_properties, monkeypatch):
     box, large, small = routed
     monkeypatch.setattr(KafkaTopics, "limits", lambda self, owner: ())

@@ -18,7 +18,7 @@ def pipeline(key="id int, tenant int from meta.tenant", **topic):
     return Pipeline(name="p", source=source, sinks=[sink])
 
 
-@pytest.mark.parametrize("stored", ["meta.day", pytest.param(digest("meta.day"), marks=pytest.mark.slow)])
+@pytest.mark.parametrize("stored", ["meta.day", pytest.param(digest("meta.day"), marks=pytest.mark.all)])
 def test_a_nested_field(sandbox, stored):
     box, meta = sandbox(pipeline()), {"tenant": 7, "day": 1}
     box.commit([event(1, meta={"tenant": 7})])

@@ -104,6 +104,7 @@ def to_kafka(kafka_properties):
 SLOW = [pytest.param(name, marks=pytest.mark.all) for name in ("delta", "iceberg", "mariadb", "custom", "kafka")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Upsert, First])
 @pytest.mark.parametrize("store", ["table", *SLOW])
 def test_a_table_of_keys_is_replayed_delivered_and_verified(request, sandbox, store, kind):
@@ -124,6 +125,7 @@ def test_a_table_of_keys_is_replayed_delivered_and_verified(request, sandbox, st
     check(*kept, (3, "é"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Upsert, First])
 def test_a_table_of_keys_can_gain_a_column(sandbox, kind):
     box = sandbox(pipeline(kind))

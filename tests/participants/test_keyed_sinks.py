@@ -22,6 +22,7 @@ def events(*pairs):
     return [{"event_id": name, "amount": amount} for name, amount in pairs]
 
 
+@pytest.mark.slow
 def test_totals_follow_commits_replays_and_releases(sandbox):
     box = sandbox(global_count.PIPELINE)
     box.commit([{"amount": 5}, {"amount": None}, {"amount": "7"}])
@@ -72,6 +73,7 @@ def test_totals_reach_iceberg(sandbox, tmp_path):
     assert table.select(["amount_max", "n"]).to_pylist() == [{"amount_max": 3, "n": 3}]
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("bulk_from", [1, 10_000])
 def test_first_matches_a_dict_under_random_commits_and_replays(sandbox, monkeypatch, bulk_from):
@@ -119,6 +121,7 @@ def test_events_without_an_id_are_not_duplicates_of_each_other():
     assert "event_id is declared not null" in result.dead_letters[0]
 
 
+@pytest.mark.slow
 def test_destinations_get_only_changed_winners(sandbox, tmp_path):
     def spec(amount):
         sink = First("events", key="event_id string", columns="amount bigint", to=Recording.at(tmp_path))

@@ -156,6 +156,7 @@ def test_limits_of_a_route_do_not_block_a_replay():
     assert next(replace(intake, was_committed=True).decode(iter([batch]))).rows["n"].to_pylist() == [1]
 
 
+@pytest.mark.slow
 def test_table_joins_later(sandbox):
     box = sandbox(routed(PRICES))
     box.commit([Record("1", "x", topic="prices"), Record("bad", "y", topic="prices")])
@@ -171,7 +172,7 @@ def test_table_joins_later(sandbox):
     assert box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_removed_route_loses_and_repeats_nothing(sandbox):
     both = routed(PRICES, route("a"))
     box = sandbox(both)
@@ -189,7 +190,7 @@ def test_removed_route_loses_and_repeats_nothing(sandbox):
     assert box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_replay_keeps_the_rows_of_a_sink_that_changed_topics(sandbox):
     box = sandbox(routed(PRICES, route("a")))
     box.commit([Record({"n": 5}, topic="a"), Record("2", "x", topic="prices")])
@@ -202,7 +203,7 @@ def test_replay_keeps_the_rows_of_a_sink_that_changed_topics(sandbox):
     assert box.query("select n from a") == [{"n": 5}]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_totals_in_a_route(sandbox):
     totals = Accumulate("by_price", of="prices", key="n decimal(6,2)", count="items")
     with pytest.raises(SpecError, match="same list of sinks"):

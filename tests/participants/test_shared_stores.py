@@ -96,6 +96,7 @@ class TestTwoPhase(DeliveryRules):
         assert report() == [] and list(tmp_path.glob("*.tmp")) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("revisable", [True, False])
 def test_work_lost_after_the_decision_is_reported(postgres, tmp_path, monkeypatch, revisable):
     name = f"{__name__}:IgnoresUnknownHandles"

@@ -140,6 +140,7 @@ def extreme_rows(records: pa.Table) -> dict[str, pa.Table]:
     return dict.fromkeys(records["who"][0].as_py().split(), records)
 
 
+@pytest.mark.slow
 @stores(*ALL, quick=["delta", "json"])
 def test_extreme_values_are_no_fault(store, deploy, monkeypatch):
     for module in ("files.reader", "postgres.reader", "storage.parquet_batches"):
@@ -176,6 +177,7 @@ def test_totals_and_first_rows_are_compared(store, deploy):
     assert sorted(damaged(compared(box))) == [[1], [2]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("contents", [True, pytest.param(False, marks=pytest.mark.all)])
 @stores(*KEYED, "parquet", quick=["table"])
 def test_a_busy_destination_is_read_at_one_version(store, deploy, monkeypatch, contents):
@@ -254,6 +256,7 @@ def test_columns_outside_the_votes_are_compared(store, deploy):
     assert damaged(compared(box)) == [[1, 2]]
 
 
+@pytest.mark.slow
 @stores("table", "csv", quick=["table"])
 def test_an_erasure_excuses_only_its_own_rows(store, deploy):
     box = deploy(appended(store))
@@ -391,6 +394,7 @@ def test_a_delivery_that_finishes_during_verification_is_no_fault(store, deploy)
     assert damaged(verify(box._ledger, box.spec, say=lambda _: box.maintain())) == []
 
 
+@pytest.mark.slow
 def test_the_command_always_lists_what_it_did_not_check(store, deploy, monkeypatch):
     box = deploy(*delivered(store), Append("retired", columns=ID))
     box.commit(orders(1, 2))

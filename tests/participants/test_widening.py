@@ -39,6 +39,7 @@ def contents(box):
     return [indexes, *(box.query(f"select * from {sink.name} t order by t") for sink in box.spec.sinks)]  # noqa: S608
 
 
+@pytest.mark.slow
 def test_widened_sinks_equal_those_that_were_always_wide(sandbox):
     box, reference = sandbox(pipeline(private=True)), sandbox(wide())
     for each in (box, reference):
@@ -62,7 +63,7 @@ def test_widened_sinks_equal_those_that_were_always_wide(sandbox):
     assert contents(box) == contents(reference) and box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_release_into_a_widened_keyed_sink(sandbox):
     box = sandbox(pipeline(only="totals"))
     box.commit([*OLD, LARGE])
@@ -72,7 +73,7 @@ def test_release_into_a_widened_keyed_sink(sandbox):
     assert box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_verify_finds_values_that_the_old_type_cannot_hold(sandbox):
     box = sandbox(pipeline(only="events"))
     damage = [(-7, "amount = amount + 0.0001"), (8, "amount = 0.0001"), (-7, "amount = 1e12"), (8, "n = 32768")]
@@ -84,7 +85,7 @@ def test_verify_finds_values_that_the_old_type_cannot_hold(sandbox):
     assert box.verify() == [f"events: transaction {n} does not match the checksum in the ledger" for n in (1, 2, 3, 4)]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_lossy_changes_are_refused(sandbox):
     box = sandbox(pipeline("int", only="events"))
     box.commit(OLD)
@@ -94,7 +95,7 @@ def test_lossy_changes_are_refused(sandbox):
     assert box.query("select distinct pg_typeof(n)::text as kind from events") == [{"kind": "integer"}]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_key_scales_and_overflowing_sums_are_refused(sandbox):
     box = sandbox(pipeline("decimal(6,0)", "decimal(38,2)", only="totals"))
     box.commit([Record({"n": 1, "amount": "9" * 35}, key="1"), *OLD])
@@ -108,7 +109,7 @@ def test_key_scales_and_overflowing_sums_are_refused(sandbox):
     assert box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_view_keeps_its_properties_and_dependents_are_named(sandbox):
     box, role = sandbox(pipeline()), f'"Reader % {uuid4().hex}"'
     box.commit(OLD)
@@ -135,7 +136,7 @@ def test_view_keeps_its_properties_and_dependents_are_named(sandbox):
     assert box.query(properties) == before
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_key_can_be_renamed_and_widened_at_once(sandbox):
     box = sandbox(pipeline(only="totals"))
     box.commit(OLD)
@@ -146,7 +147,7 @@ def test_key_can_be_renamed_and_widened_at_once(sandbox):
     assert box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_rebuild_does_not_read_a_table_that_was_rewritten_after_its_snapshot(sandbox):
     box = sandbox(pipeline(only="latest"))
     box.commit(OLD)
@@ -157,7 +158,7 @@ def test_rebuild_does_not_read_a_table_that_was_rewritten_after_its_snapshot(san
             all_rows(conn, box.spec.sinks[0], 1)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_new_scale_does_not_rescale_change_events(sandbox):
     def mirror(amount, **options):
         source = Topic("orders", key="id int", value=Debezium(amount, **options))

@@ -157,6 +157,7 @@ class Conformance:
         assert txid == 2
         self.is_as_expected(ledger, spec, given)
 
+    @pytest.mark.slow
     def test_the_rows_of_a_release_join_those_of_their_transaction(self, ledger, spec, line):
         log, given = line
         dead = sinks_of(spec)[-1]
@@ -236,6 +237,7 @@ class Conformance:
         assert commit(ledger, spec, first.claim).txids == (4, 5)
         self.is_as_expected(ledger, spec, given | later)
 
+    @pytest.mark.slow
     def test_damage_is_named(self, ledger, spec, line):
         with ledger.begin() as conn:
             # A view cannot be changed, but what is behind it.
@@ -243,6 +245,7 @@ class Conformance:
             conn.execute(update(table).where(table.c._txid == 3).values(_txid=2))
         assert [fault for check in verify(ledger, spec) for fault in check.faults] != []
 
+    @pytest.mark.slow
     def test_what_is_recomputed_is_what_is_kept(self, ledger, spec, line):
         sink = self.sink
 
@@ -263,6 +266,7 @@ class Conformance:
         # A slice of nothing gives nothing.
         assert sink.combine(self.table([])).num_rows == 0
 
+    @pytest.mark.slow
     def test_a_row_of_no_record_of_the_slice_is_refused(self, ledger, spec):
         begun = start(ledger, spec, Log(), "a")
         work = a_try(ledger, begun, 0, spec)

@@ -88,6 +88,7 @@ def test_a_total_is_not_judged_by_one_row(ledger_url):
     assert list(inspect(spec, limits, {"k": [1, 1, 0], "amount": [5, -3, 1]}, url=ledger_url)[1]) == [2]
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     "check",
     [

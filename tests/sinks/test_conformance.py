@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from sqlalchemy import select
 
 from ratchet import Accumulate, Append, Upsert
@@ -71,6 +72,7 @@ class TestAppendToATableOfTheUsersOwn(Conformance):
 class TestAppendWithIndexes(Conformance):
     case = Case(Append("rows", columns="k string, a bigint", indexes=["k, a", "a"]), appended)
 
+    @pytest.mark.slow
     def test_its_indexes_are_those_of_the_table_behind_the_view(self, ledger):
         with ledger.begin() as conn:
             found = conn.exec_driver_sql("select indexdef from pg_indexes where tablename = 'public.rows'").scalars()

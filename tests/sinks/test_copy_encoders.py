@@ -18,6 +18,8 @@ from ratchet.sinks.types import sql_type
 from ratchet.spec.columns import parse_columns
 from ratchet.spec.types import NAMED
 
+pytestmark = pytest.mark.slow
+
 
 def decimals(precision, scale):
     rng = random.Random(precision + scale)
@@ -130,7 +132,7 @@ def test_early_times_do_not_wrap_around(array):
         binary.PortableEncoder(()).write_batch(pa.record_batch({"v": array}))
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_pipeline_without_pgpq(postgres):
     output = subprocess.check_output([sys.executable, "-c", WITHOUT_PGPQ, postgres.ledger_url], text=True)
     assert output.splitlines()[-1] == "[] 1.25 1.20; ['a'] 1.25 1.20"

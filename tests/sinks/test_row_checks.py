@@ -87,6 +87,7 @@ def verdicts(url, sink, values, ddl=None):
     return set(errors), refused
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     ("sink", "ddl"),
     [
@@ -127,6 +128,7 @@ def test_indexed_collections_that_pass_are_accepted(ledger_url, kind):
     assert refused <= rejected and len(rejected - refused) <= 24
 
 
+@pytest.mark.slow
 def test_table_rows(ledger_url):
     rng = random.Random(3)
     choices = [text(rng, 23), text(rng, 22), text(rng, 24), text(rng, 200), "x" * 700]

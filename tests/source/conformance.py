@@ -90,6 +90,7 @@ class Conformance:
         found = checked(open_source(kafka_properties, None), everything.ranges)
         assert Counter(found) == Counter(everything.records)
 
+    @pytest.mark.all
     def test_ranges_that_are_cut_anywhere(self, open_source, kafka_properties, everything):
         chance = random.Random(2)
         source = open_source(kafka_properties, None)
@@ -111,6 +112,7 @@ class Conformance:
                 ranges = [OffsetRange(whole.topic, 0, end - length, end)]
                 assert Counter(checked(source, ranges)) == within(everything.records, ranges), ranges
 
+    @pytest.mark.all
     def test_holes_that_compaction_left(self, open_source, kafka_properties):
         topic = compacted(kafka_properties)
         (whole,) = stable_ranges(kafka_properties, topic)
@@ -182,6 +184,7 @@ class Conformance:
         with pytest.raises(UnknownTopic, match="absent"):
             checked(open_source(kafka_properties, None), [OffsetRange("absent", 0, 0, 1)])
 
+    @pytest.mark.all
     def test_records_up_to_the_largest_that_the_broker_takes(self, open_source, kafka_properties):
         topic = make_topic(kafka_properties, 1, max_message_bytes=str(20 * 2**20))
         sender = producer(kafka_properties, **{"message.max.bytes": 20 * 2**20})

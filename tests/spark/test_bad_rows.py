@@ -78,6 +78,7 @@ def assert_verified(rig, spec):
     assert [fault for check in (*verify(rig.ledger, spec), again) for fault in check.faults] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "transform", [over_frames, *(pytest.param(each, marks=pytest.mark.all) for each in (None, over_tables, IN_SQL))]
 )
@@ -92,6 +93,7 @@ def test_a_bad_record_is_one_dead_letter_and_in_no_sink(rig, transform):
     assert not any(check.faults for check in verify(rig.ledger, spec))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transform", [None, pytest.param(over_frames, marks=pytest.mark.all)])
 def test_a_record_that_violates_a_check_constraint_is_a_dead_letter_until_released(rig, transform):
     spec = several_rows_each(rig, transform, on_bad_row="dead_letter")
@@ -112,6 +114,7 @@ def test_a_record_that_violates_a_check_constraint_is_a_dead_letter_until_releas
 REJECTING = Sql(s="select id from records where id < 0", dead_letters="select 'two' as error from records where id = 2")
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("transform", [later_rows_of_frames, pytest.param(REJECTING, marks=pytest.mark.all)])
 def test_a_dead_letter_from_a_later_row_has_its_records_value(rig, transform):
     topic, values = rig.topic(), [b'[{"id":1},{"id":2}]', b'[{"id":1}]', b'[{"id":2},{"id":3}]', b"broken"]
@@ -140,6 +143,7 @@ def test_preview_testing_and_recompute_agree_with_the_job(rig, transform):
     assert_verified(rig, spec)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transform", [None, pytest.param(over_frames, marks=pytest.mark.all)])
 def test_without_the_option_the_slice_votes_no_until_it_is_set(rig, transform):
     spec = several_rows_each(rig, transform, private=True)

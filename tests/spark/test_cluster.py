@@ -35,7 +35,7 @@ from tests.spark.cluster import HOLDS, Held, held, hold
 from tests.spark.pipelines.cluster import PIPELINE
 from tests.until import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.all, pytest.mark.timeout(900)]
 
 RECORDS = 250_000
 """In each of two partitions: a task for each, which has sent several buffers of rows before its last batch."""

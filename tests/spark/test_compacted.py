@@ -41,6 +41,7 @@ def faults(topic: Compacted) -> list[str]:
     return [fault for check in verify(topic.rig.ledger, topic.spec) for fault in check.faults]
 
 
+@pytest.mark.slow
 def test_what_compaction_has_removed_is_no_loss_and_the_table_has_the_last_values(rig):
     topic = Compacted(rig)
     for n in range(4):
@@ -98,6 +99,7 @@ def test_whatever_is_put_and_deleted_while_kafka_compacts_the_table_has_the_last
     assert faults(topic) == []
 
 
+@pytest.mark.all
 def test_a_deletion_that_may_be_gone_before_it_is_read_stops_the_line_until_a_person_accepts_that(rig):
     topic = Compacted(rig)
     topic.put("a", "a")
@@ -140,6 +142,7 @@ def test_a_deletion_that_may_be_gone_before_it_is_read_stops_the_line_until_a_pe
     assert faults(topic) == []
 
 
+@pytest.mark.all
 def test_a_replay_has_the_same_records_or_is_given_up(rig):
     topic = Compacted(rig)
     for key in "abc":
@@ -173,6 +176,7 @@ def test_a_replay_has_the_same_records_or_is_given_up(rig):
     assert topic.rows() == topic.last
 
 
+@pytest.mark.all
 def test_what_retention_or_a_person_deletes_of_a_compacted_topic_is_a_loss(rig):
     topic = Compacted(rig, policy="compact,delete")
     topic.put("a", "a")
@@ -201,7 +205,7 @@ def test_the_spec_and_the_broker_must_say_the_same_of_compaction(rig):
         rig.run(topic.spec, work)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_unproven_skip_is_recorded(rig, monkeypatch):
     topic, writer, run = Compacted(rig), producer(rig.kafka), worker_lane.run
     # Timestamps that decrease keep the broker's time index from showing the later records.

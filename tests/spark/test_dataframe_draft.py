@@ -31,7 +31,7 @@ def draft_of(init, monkeypatch):
         sys.modules.pop(module, None)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("records", [BASKETS, [BASKETS]], ids=["objects", "array"])
 def test_explode_example(draft_of, session, records):
     draft = draft_of(records)
@@ -44,7 +44,7 @@ def test_explode_example(draft_of, session, records):
     assert sorted(row["item"]["sku"] for row in result["t_items"]) == ["a", "b", "c"]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_deletions_pass_through(draft_of, session):
     values = [change({"id": 1, "v": 1}), change({"id": 2, "v": 2}), change({"id": 1, "v": 1}, "d")]
     keys = [{"id": 1}, {"id": 2}, {"id": 1}]

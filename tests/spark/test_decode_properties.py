@@ -23,6 +23,8 @@ from tests.formats.topics import TIMESTAMP, TOPICS
 
 from .rig import SINK, Rig, address, every
 
+pytestmark = pytest.mark.slow
+
 SEED = int(os.environ.get("RATCHET_DECODE_SEED") or 1)
 MESSAGES = int(os.environ.get("RATCHET_DECODE_MESSAGES") or 600)
 REASONS = re.compile(
@@ -33,6 +35,7 @@ REASONS = re.compile(
 """How a dead letter's reason begins, as docs/reference/bad-input.md says."""
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("kind", TOPICS)
 def test_every_message_is_the_rows_that_python_reads_or_a_dead_letter_with_its_bytes(rig, kind):
     print(f"RATCHET_DECODE_SEED={SEED}")

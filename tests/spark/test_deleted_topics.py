@@ -14,7 +14,7 @@ from .rig import numbered, spec_of
 from .test_kept_records import run
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_backfill_succeeds_only_if_nothing_is_left_to_load(rig):
     def succeeds(topics):
         spec = spec_of(topics, None, keep_records="forever")

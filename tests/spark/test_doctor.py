@@ -40,7 +40,7 @@ def test_a_server_that_answers_and_one_that_does_not(spark_connect, monkeypatch)
     assert found["spark"]["severity"] == "fault"
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_time_zone_rules_are_compared(spark_connect, monkeypatch):
     spec = Pipeline(
         name="line",

@@ -91,6 +91,7 @@ def exhausts_its_worker(df):
     return on_worker(df, raise_it)
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("transform", [kills_its_worker, exhausts_its_worker])
 def test_a_worker_that_dies_is_no_fault_of_the_transform(rig, transform):
     spec, work = prepared(rig, transform)
@@ -99,6 +100,7 @@ def test_a_worker_that_dies_is_no_fault_of_the_transform(rig, transform):
     assert not rig.written(work, SINK)
 
 
+@pytest.mark.all
 def test_a_session_that_is_closed_meanwhile_is_no_fault_of_the_transform(bare, spark_connect):
     spec, work = prepared(bare, every)
     code = uuid4().hex
@@ -110,6 +112,7 @@ def test_a_session_that_is_closed_meanwhile_is_no_fault_of_the_transform(bare, s
         bare.check(spec, work, replace(bare, spark=successor).run(spec, work))
 
 
+@pytest.mark.all
 def test_what_a_transform_has_called_by_a_name_is_not_found_by_the_next_job(spark_connect):
     code, seen = uuid4().hex, []
     for _ in range(2):
@@ -133,6 +136,7 @@ with connect_session(url, "asked", code) as session:
 """
 
 
+@pytest.mark.all
 def test_what_a_transform_asks_of_a_view_is_not_what_the_process_before_it_has_asked(spark_connect):
     code, told = uuid4().hex, []
     # The first process creates the session, so only the other two number their plans alike.
@@ -296,6 +300,7 @@ def test_a_ledger_that_the_workers_do_not_reach_is_worth_another_try(rig):
         run_slice(rig.spark, spec, work, f"postgresql://nobody@{HOST}:1/none", rig.servers)
 
 
+@pytest.mark.all
 def test_more_tasks_than_postgresql_gives_connections_are_done_one_after_the_other(rig, postgres):
     topic = rig.topic(partitions=2)
     for partition in (0, 1):
@@ -331,6 +336,7 @@ def interrupted(rig, spec, work, by: str):
             yield running
 
 
+@pytest.mark.all
 def test_a_ledger_that_is_lost_while_rows_are_staged_is_worth_another_try(rig):
     spec, work = prepared(rig, every)
     with interrupted(rig, spec, work, "pg_terminate_backend") as running:
@@ -340,6 +346,7 @@ def test_a_ledger_that_is_lost_while_rows_are_staged_is_worth_another_try(rig):
     rig.check(spec, work, rig.run(spec, work))
 
 
+@pytest.mark.slow
 def test_a_statement_that_postgresql_gives_up_is_no_outage(rig):
     spec, work = prepared(rig, every)
     with interrupted(rig, spec, work, "pg_cancel_backend") as running:
@@ -356,6 +363,7 @@ def as_wide_as_no_row_can_be(df):
     return {SINK: df.select(*wide, "_partition", "_offset")}
 
 
+@pytest.mark.all
 def test_a_row_that_is_too_big_for_postgresql_is_the_transforms_fault(rig):
     columns = ", ".join(f"c{number} string" for number in range(450))
     spec, work = prepared(rig, as_wide_as_no_row_can_be, sinks=[Append(SINK, columns=columns)])
@@ -368,6 +376,7 @@ def into_two(df):
     return {**waits_on_a_worker(df), "rows2": df}
 
 
+@pytest.mark.all
 def test_records_that_were_kept_are_let_go_when_the_job_is_interrupted(rig, mark, monkeypatch):
     kept = []
     whole = record_cache.RecordCache

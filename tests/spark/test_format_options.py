@@ -47,7 +47,7 @@ def by_local_day(records):
     return {SINK: rows, "days": rows}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_local_times_and_nul_beside_bad_records(rig):
     values, expected = dict(BAD), {}
     for number, offset in enumerate(offset for offset in range(808) if offset not in BAD):

@@ -41,7 +41,7 @@ def orders(df):
     return {"orders": df, "lines": lines, "total": lines}
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("transform", "options"),
     [
@@ -88,7 +88,7 @@ def after_an_action(df):
     return by_star(df)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("transform", [by_star, by_python, by_checkpoint, after_an_action])
 def test_transform_can_read_the_raw_record(rig, transform):
     topic = rig.topic()

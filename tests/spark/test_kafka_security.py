@@ -21,6 +21,8 @@ from ratchet.spark.reader import read
 from tests.kafka.security import PASSWORD, certificates, refused
 from tests.spark.rig import SINK, Rig, content, numbered, spec_of
 
+pytestmark = pytest.mark.all
+
 SHOWN = (PASSWORD, PASSWORD.replace("\\", "\\\\").replace('"', '\\"'), "s3cret")
 
 

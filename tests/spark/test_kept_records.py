@@ -49,7 +49,7 @@ def kept_records(rig, *columns):
     return [tuple(row.values()) for row in records.select(columns).to_pylist()]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("source", "transform"),
     [("columnar", None), ("spark", every), only_all("spark", None), only_all("columnar", FILTER)],

@@ -75,6 +75,7 @@ def topic(rig):
     return topic
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("transform", "reader"),
     [
@@ -103,6 +104,7 @@ def test_both_lanes_and_both_sources_give_the_same(rig, topic, transform, reader
     assert [(p, o) for p, o, _, _ in found["dead"]] == sorted([(p, n) for p in (0, 1) for n in (0, 1, 2, 60, 61)])
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("transform", [None, pytest.param(frames, marks=pytest.mark.all)])
 def test_a_connection_that_the_columnar_source_cannot_use_is_read_by_spark(rig, topic, transform):
     """The range ends in aborted records: which of its offsets were read is judged as for Spark's source."""
@@ -157,6 +159,7 @@ def returns_a_batch(df: pa.Table) -> dict[str, object]:
     return {SINK: 5}
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("transform", "error", "said"),
     [
@@ -185,6 +188,7 @@ def twice(df: pa.Table) -> dict[str, pa.Table]:
     return {SINK: pa.concat_tables(parts)}
 
 
+@pytest.mark.all
 def test_several_rows_of_a_record_do_not_count_it_twice(rig):
     topic = rig.topic()
     rig.send(topic, *numbered(range(10)), b"bad")

@@ -20,6 +20,8 @@ from ratchet.spark import slice as slice_module
 
 from .rig import Rig, address
 
+pytestmark = pytest.mark.slow
+
 COLUMNS = "id int, currency string, rate decimal(10,4), at timestamp"
 AS_OF = "select currency, rate from rates where valid_from <= %(at)s and (valid_to is null or valid_to > %(at)s)"
 URL = ""

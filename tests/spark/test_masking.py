@@ -13,7 +13,7 @@ from ratchet.spark.preview import preview
 from ratchet.spark.slice import recompute, run_slice
 from ratchet.values.endpoint import Endpoint
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 
 REASON = "503 for ?key=ab/cd%2Bef%3D%3D"
 

@@ -25,7 +25,7 @@ from tests.ledger.guides.example import blocks_of, output_of
 
 from .routed import drain, faults, query
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 PAGE = "kafka-connect.md"
 NOW, MIDNIGHT = datetime(2026, 3, 3, 7, tzinfo=UTC), datetime(2026, 3, 3, tzinfo=UTC)
 

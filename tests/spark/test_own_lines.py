@@ -48,6 +48,7 @@ HERE = "tests/spark/test_own_lines.py"
 RAISED = "raised KeyError: 'GBP'"
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("transform", "said", "words", "caller"),
     [

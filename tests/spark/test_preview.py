@@ -73,6 +73,7 @@ def rows(found, sink) -> list[tuple]:
     return [(r["_partition"], r["_offset"], of) for r, of in zip(found.sinks[sink], own, strict=True)]
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("transform", [None, over_tables, over_frames, IN_SQL])
 def test_it_shows_what_a_slice_of_the_same_records_writes(rig, transform):
     topic = rig.topic(2)
@@ -110,6 +111,7 @@ def test_a_total_without_a_key_is_previewed_before_it_is_merged(rig, transform):
         assert [row["a"] for row in look(rig, spec, spark).sinks["total"]] == list(range(8))
 
 
+@pytest.mark.all
 def test_the_next_records_follow_what_is_planned_and_any_others_are_named(rig):
     topic = rig.topic(2)
     rig.send(topic, *numbered(range(30)))
@@ -144,11 +146,13 @@ def _place(topic, partition):
     return TopicPartition(topic, partition)
 
 
+@pytest.mark.all
 def test_a_topic_without_records_gives_nothing(rig):
     found = look(rig, spec_of(rig.topic(), None, "a int"))
     assert found.ranges == () and found.sinks == {SINK: (), DEAD_LETTERS: ()}
 
 
+@pytest.mark.slow
 def test_a_private_pipeline_shows_places_and_no_values(rig):
     topic = rig.topic()
     rig.send(topic, b'{"a": 4711, "b": null}', b"secret")
@@ -184,7 +188,7 @@ def groups(records):
 
 
 def slow(*values):
-    return pytest.param(*values, marks=pytest.mark.slow)
+    return pytest.param(*values, marks=pytest.mark.all)
 
 
 @pytest.mark.parametrize(
@@ -222,6 +226,7 @@ def broken(records: pa.Table) -> dict[str, pa.Table]:
     raise ValueError("no such column")
 
 
+@pytest.mark.all
 def test_a_transform_that_fails_says_why(rig):
     topic = rig.topic()
     rig.send(topic, *VALUES[:1])
@@ -230,6 +235,7 @@ def test_a_transform_that_fails_says_why(rig):
             look(rig, spec_of(topic, broken), spark)
 
 
+@pytest.mark.all
 def test_the_command_prints_a_table_for_each_sink_and_nothing_that_a_terminal_obeys(rig, monkeypatch, tmp_path):
     topic = rig.topic()
     rig.send(topic, *VALUES, keys=[b"k"] * 5)
@@ -267,7 +273,7 @@ def test_the_command_prints_a_table_for_each_sink_and_nothing_that_a_terminal_ob
     assert done.stdout.splitlines()[1].strip() == "rows: 1 row", done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_the_command_shows_the_warnings_of_validate(rig, monkeypatch):
     topic = rig.topic()
     sinks = [First("rows", key="a int", columns="b string"), Accumulate("totals", key="b string", count="n")]

@@ -16,7 +16,7 @@ def printing(records: pa.Table) -> dict[str, pa.Table]:
     return {SINK: records}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("private", [False, True])
 def test_output_is_logged_unless_private(rig, private):
     rig.send(topic := rig.topic(), *numbered([7]))

@@ -266,6 +266,7 @@ def leaks(said: str) -> list[str]:
     return [line for line in said.splitlines() if TEXT in line or str(NUMBER) in line]
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("name", [pytest.param(name, marks=() if name in QUICK else pytest.mark.all) for name in CASES])
 def test_no_value_of_a_private_pipeline_is_kept_or_said(rig, name, caplog, monkeypatch):
     caplog.set_level(logging.DEBUG, "ratchet")

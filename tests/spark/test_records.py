@@ -93,6 +93,7 @@ def first_column(df):
     return {SINK: df.select("a", "_partition", "_offset")}
 
 
+@pytest.mark.all
 def test_a_field_that_the_transform_does_not_use_is_checked_too(rig):
     topic = rig.topic()
     rig.send(topic, b'{"a": 1, "c": 1}', b'{"a": 2, "c": "no"}', b'{"a": 3}', b'{"a": 4, "c": 1.5}')
@@ -104,6 +105,7 @@ def test_a_field_that_the_transform_does_not_use_is_checked_too(rig):
     rig.check(spec, work, vote)
 
 
+@pytest.mark.all
 def test_not_null_columns(rig):
     topic = rig.topic()
     rig.send(topic, b'{"a": 1}', b'{"a": null}', b"{}")
@@ -128,6 +130,7 @@ def test_a_decimal_is_never_rounded(rig):
     assert positions(rig.written(work, DEAD_LETTERS)) == Counter((0, o) for o in range(5, 10))
 
 
+@pytest.mark.all
 def test_times_that_postgresql_cannot_hold_are_dead_letters(rig):
     topic = rig.topic()
     texts = ["2013-01-01T05:00:00Z", "-5000-01-01T00:00:00Z", "+294247-01-01T00:00:00Z", "nope"]
@@ -143,6 +146,7 @@ def keyed(df):
     return {SINK: df}
 
 
+@pytest.mark.all
 def test_keys(rig):
     topic = rig.topic()
     keys = [b"1", None, b"x", b"", b"\xff", b"99999999999", b"-7"]
@@ -154,6 +158,7 @@ def test_keys(rig):
     assert {r["_offset"]: r["key"] for r in rig.written(work, DEAD_LETTERS)} == {o: keys[o] for o in (2, 3, 4, 5)}
 
 
+@pytest.mark.all
 def test_a_key_with_a_nul_is_a_dead_letter(rig):
     topic = rig.topic()
     rig.send(topic, *numbered(range(2)), keys=[b"a\x00b", b"c"])
@@ -179,6 +184,7 @@ def without_deletions(df):
     return {SINK: df.select("k", "a", "_partition", "_offset")}
 
 
+@pytest.mark.all
 def test_a_transform_that_loses_deletions_is_refused(rig):
     topic = rig.topic()
     rig.send(topic, b'{"a": 1}', None, keys=[b"x", b"x"])
@@ -191,6 +197,7 @@ def test_a_transform_that_loses_deletions_is_refused(rig):
     assert not rig.written(work, SINK)
 
 
+@pytest.mark.all
 def test_large_values_keep_their_bytes(rig):
     topic = rig.topic()
     good = b'{"b": "%s"}' % (b"x" * 1_040_000)

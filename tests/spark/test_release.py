@@ -30,6 +30,8 @@ from tests.answers import answer
 
 from .rig import SINK, address, spec_of
 
+pytestmark = pytest.mark.slow
+
 COLUMNS = "a int, k binary, h string, sent timestamp"
 SINKS = [
     Append(SINK, columns=COLUMNS),
@@ -163,6 +165,7 @@ def frames_q(records):
 renamed = {over_tables: tables_q, over_frames: frames_q}
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I6")
 def test_a_job_of_a_release_that_was_begun_anew_writes_nothing(rig, topic):
     spec = spec_of(topic, over_tables, "a int", sinks=SINKS)
@@ -178,6 +181,7 @@ def test_a_job_of_a_release_that_was_begun_anew_writes_nothing(rig, topic):
     assert [fault for check in verify(rig.ledger, spec) for fault in check.faults] == []
 
 
+@pytest.mark.all
 def test_letters_are_read_in_order_in_batches_and_only_those_of_the_ranges(rig, topic, monkeypatch):
     spec = spec_of(topic, over_tables, "a int", sinks=SINKS)
     commits(rig, spec, rig.begin(spec))
@@ -194,6 +198,7 @@ def test_letters_are_read_in_order_in_batches_and_only_those_of_the_ranges(rig, 
     assert sum(batch.num_rows for batch in letters.read([only])) == 7
 
 
+@pytest.mark.all
 def test_the_command_tries_a_release_and_asks_for_it(rig, topic, monkeypatch, tmp_path):
     spec = spec_of(topic, None, "a int", sinks=[Append(SINK, columns="a int")])
     commits(rig, spec, rig.begin(spec))

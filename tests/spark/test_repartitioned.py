@@ -28,6 +28,8 @@ from tests.until import until
 from .rig import Rig
 from .test_cut_logs import drain
 
+pytestmark = pytest.mark.all
+
 KEYS = [b"k%d" % n for n in range(20)]
 BEGUN = 1_700_000_000_000
 

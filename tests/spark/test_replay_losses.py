@@ -18,8 +18,10 @@ from ratchet.spark.slice import encode, failing
 
 from .rig import SINK, address, every
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow(except_first=True)
+
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("reader", "transform"),
     [("columnar", None), ("spark", address(every)), ("columnar", Sql(rows="select price from records"))],
@@ -57,7 +59,7 @@ def test_the_dry_run_predicts_the_stop(rig, reader, transform):
     assert str(raised.value) == predicted
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("recorded", [True, False])
 def test_several_slices_of_many_batches(rig, recorded):
     topic, size, renamed = rig.topic(2), 300, (140, 220, 299)
@@ -102,7 +104,7 @@ def test_several_slices_of_many_batches(rig, recorded):
         assert conn.execute("select sum(n), (select v_sum from totals) from rows").fetchone() == (600, 900)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("transform", [None, address(every)], ids=["worker", "frames"])
 def test_the_dry_run_predicts_that_a_release_stops(rig, transform):
     topic = rig.topic(1)
@@ -129,7 +131,7 @@ def test_the_dry_run_predicts_that_a_release_stops(rig, transform):
     assert str(raised.value) == trial.fails
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_possible_rename_is_a_warning_of_the_dry_run_and_the_vote(rig):
     topic = rig.topic(1)
     rig.send(topic, json.dumps({"price": 7, "unread": "x"}).encode())

@@ -17,7 +17,7 @@ from tests.until import until
 
 from .routed import drain, faults, query
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 
 
 def keyed(topic, sink="prices", **settings):

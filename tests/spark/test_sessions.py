@@ -19,6 +19,7 @@ from ratchet.spark.engine import connect_session
 from .rig import SINK, content, numbered, spec_of
 
 
+@pytest.mark.all
 def test_a_session_is_kept_and_its_successor_taken_when_it_is_gone(spark_connect):
     def session():
         return connect_session(spark_connect.spark, "kept", code)
@@ -95,6 +96,7 @@ def through_a_view(df):
     return {SINK: df.sparkSession.sql("select * from seen"), "sums": df.sparkSession.table("seen")}
 
 
+@pytest.mark.all
 def test_slices_at_the_same_time_do_not_see_each_others_views(rig, spark_connect):
     topic = rig.topic()
     rig.send(topic, *numbered(range(20)))

@@ -74,6 +74,7 @@ def test_aborted_records_and_markers_are_no_records(rig):
     assert sum(records) == len(expected)
 
 
+@pytest.mark.all
 def test_a_range_with_nothing_but_aborted_records(rig):
     topic = rig.topic()
     Transaction(rig.kafka, topic, numbered(range(5))).end(False)
@@ -103,6 +104,7 @@ def test_of_attempts_that_have_staged_the_same_rows_only_those_that_spark_accept
     assert Counter(found) == Counter({(0, n): 1 for n in range(20)} | {(1, n): 1 for n in range(5)})
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("left", [[], [(3, 3)]], ids=["no range, as after a loss", "a range without offsets"])
 def test_an_empty_slice_votes_for_nothing_in_every_sink(rig, left):
     topic = rig.topic()
@@ -126,6 +128,7 @@ def test_a_topic_made_again_is_another_topic(rig):
         rig.run(spec, replace(work, topics=Topics.one(work.topics.names[0], "another")))
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I2")
 def test_records_that_have_come_in_place_of_the_planned_ones_are_not_read(rig):
     topic = rig.topic()
@@ -142,6 +145,7 @@ def test_records_that_have_come_in_place_of_the_planned_ones_are_not_read(rig):
     assert rig.run(spec, replace(work, lineages={0: ((0, 0), (7, 10))})).records == 10
 
 
+@pytest.mark.all
 def test_a_slice_of_which_all_was_accepted_as_lost_votes_though_its_topic_is_another_one(rig):
     topic = rig.topic()
     rig.send(topic, *numbered(range(3)))
@@ -173,6 +177,7 @@ def meanwhile(df):
     return {SINK: df}
 
 
+@pytest.mark.all
 def test_records_that_go_while_spark_reads_are_named_with_their_offsets(rig):
     topic = rig.topic()
     rig.send(topic, *numbered(range(10)))
@@ -184,6 +189,7 @@ def test_records_that_go_while_spark_reads_are_named_with_their_offsets(rig):
     assert not rig.written(work, SINK)
 
 
+@pytest.mark.all
 def test_a_topic_made_again_while_spark_reads_is_another_topic(rig):
     def make_again():
         delete_topic(rig.client, topic)
@@ -221,6 +227,7 @@ def test_a_try_that_is_no_longer_current_stages_nothing(rig):
     assert content(rig.written(new, SINK)) == Counter((0, o, o) for o in range(5))
 
 
+@pytest.mark.all
 def test_a_fenced_task_says_what_fenced_it(rig):
     topic = rig.topic(2)
     for partition in (0, 1):
@@ -279,6 +286,7 @@ THRICE = [
 ]
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_what_is_recomputed_is_what_was_voted_for_and_another_result_is_named(rig):
     topic = rig.topic(2)
@@ -308,6 +316,7 @@ def test_what_is_recomputed_is_what_was_voted_for_and_another_result_is_named(ri
     assert "transaction 1 was committed with code" in said[0]
 
 
+@pytest.mark.all
 def test_a_dry_run_of_a_replay_says_which_rows_and_keys_differ_and_changes_nothing(rig):
     topic = rig.topic(2)
     for partition in (0, 1):
@@ -367,6 +376,7 @@ def test_a_dry_run_of_a_replay_says_which_rows_and_keys_differ_and_changes_nothi
     assert [fault for check in verify.verify(rig.ledger, spec) for fault in check.faults] == []
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize(
     ("transform", "reader"),

@@ -47,6 +47,7 @@ class TestColumnar(Conformance):
         source = ColumnarSource(kafka_properties, fetch_bytes=1)
         assert Counter(checked(source, everything.ranges)) == Counter(everything.records)
 
+    @pytest.mark.all
     @pytest.mark.parametrize("version", [11, 12])
     def test_brokers_that_know_topics_by_name_only(self, kafka_properties, everything, monkeypatch, version):
         monkeypatch.setitem(wire.Connection._HIGHEST, wire.FetchRequest, version)
@@ -54,6 +55,7 @@ class TestColumnar(Conformance):
         found = checked(ColumnarSource(kafka_properties), everything.ranges)
         assert Counter(found) == Counter(everything.records)
 
+    @pytest.mark.all
     def test_it_is_as_spark_reads_it(self, kafka_properties, everything, session):
         """The columns that Spark's source has today; keys of headers that are no UTF-8 are text as Java decodes it."""
         topic = everything.ranges[0].topic
@@ -96,6 +98,7 @@ def fill(properties: dict[str, str], topic: str, count: int, partition: int = 0)
     sender.flush()
 
 
+@pytest.mark.all
 def test_batches_of_one_record_and_their_leader_epoch(kafka_properties, source):
     topic = make_topic(kafka_properties, 3)
     for partition in range(3):
@@ -134,6 +137,7 @@ def everything_once(kafka):
     return stable_ranges(kafka.kafka, topic)
 
 
+@pytest.mark.all
 def test_a_quota_slows_it_down_and_no_more(kafka_properties, monkeypatch):
     """While a client is throttled the broker answers with nothing, and listens to nothing."""
     monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 1)
@@ -167,6 +171,7 @@ def test_a_quota_slows_it_down_and_no_more(kafka_properties, monkeypatch):
 # Ends that are not there yet, or not any more
 
 
+@pytest.mark.all
 def test_a_range_past_the_last_stable_offset_waits_and_then_fails(kafka_properties, source, monkeypatch):
     topic = make_topic(kafka_properties)
     fill(kafka_properties, topic, 3)
@@ -190,6 +195,7 @@ def test_a_range_past_the_last_stable_offset_waits_and_then_fails(kafka_properti
     assert reading.reached == {(topic, 0): 5}
 
 
+@pytest.mark.all
 def test_a_range_past_the_end_of_the_log_fails(kafka_properties, source, monkeypatch):
     monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 1)
     topic = make_topic(kafka_properties)
@@ -200,6 +206,7 @@ def test_a_range_past_the_end_of_the_log_fails(kafka_properties, source, monkeyp
         list(source.read([OffsetRange(topic, 0, 8, 9)]))
 
 
+@pytest.mark.all
 def test_a_caller_who_takes_his_time_makes_no_broker_late(kafka_properties, monkeypatch):
     monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 3)
     spent = [0.0]
@@ -218,6 +225,7 @@ def test_a_caller_who_takes_his_time_makes_no_broker_late(kafka_properties, monk
     assert [row[:2] for row in rows(reading)] == [(1, 0)]
 
 
+@pytest.mark.all
 def test_records_that_are_deleted_while_it_reads_are_lost(kafka_properties):
     topic = make_topic(kafka_properties)
     fill(kafka_properties, topic, 50)
@@ -229,6 +237,7 @@ def test_records_that_are_deleted_while_it_reads_are_lost(kafka_properties):
         list(reading)
 
 
+@pytest.mark.all
 def test_a_topic_that_is_deleted_while_it_is_read(kafka_properties, monkeypatch):
     monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 3)
     topic = make_topic(kafka_properties)
@@ -255,6 +264,7 @@ def damage(file: Path, at: int, to: bytes) -> None:
         log.write(to)
 
 
+@pytest.mark.all
 def test_a_log_that_was_damaged_on_disk_is_named(kafka, kafka_properties, source):
     topic = make_topic(kafka_properties)
     batches = [Batch(0, [Record(at, b"%d" % at * 50) for at in range(10)], ZSTD).bytes() for _ in range(3)]
@@ -273,6 +283,7 @@ def test_a_log_that_was_damaged_on_disk_is_named(kafka, kafka_properties, source
     assert len(checked(source, [OffsetRange(topic, 0, 20, 30)])) == 10
 
 
+@pytest.mark.all
 def test_damage_anywhere_in_a_log_gives_an_error_or_the_truth(kafka, kafka_properties, monkeypatch):
     """What a broker does of its own with a log that is broken counts too."""
     monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 1)
@@ -306,6 +317,7 @@ def test_damage_anywhere_in_a_log_gives_an_error_or_the_truth(kafka, kafka_prope
 # Nobody there
 
 
+@pytest.mark.all
 def test_a_broker_that_is_not_there(monkeypatch):
     monkeypatch.setattr(reader, "BOOTSTRAP_SECONDS", 1)
     with socket.socket() as held:
@@ -315,6 +327,7 @@ def test_a_broker_that_is_not_there(monkeypatch):
             list(ColumnarSource({"bootstrap.servers": nobody}).read([OffsetRange("t", 0, 0, 1)]))
 
 
+@pytest.mark.all
 def test_one_of_the_bootstrap_servers_is_enough(kafka_properties):
     topic = make_topic(kafka_properties)
     fill(kafka_properties, topic, 2)
@@ -323,6 +336,7 @@ def test_one_of_the_bootstrap_servers_is_enough(kafka_properties):
         assert len(checked(ColumnarSource({"bootstrap.servers": servers}), [OffsetRange(topic, 0, 0, 2)])) == 2
 
 
+@pytest.mark.all
 def test_what_is_no_kafka_is_unreachable(monkeypatch):
     monkeypatch.setattr(reader, "BOOTSTRAP_SECONDS", 1)
     monkeypatch.setattr("ratchet.source.wire.ANSWER_SECONDS", 0.3)

@@ -97,6 +97,7 @@ def test_each_sink_gets_what_its_statement_makes_of_each_record(rig):
     assert {r["error"] for r in dead if r["_offset"] == 1} == {"below zero: -0.99"}
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_what_is_committed_by_statements_is_what_they_give_again(rig):
     topic, records = sent(rig, 20, 20)
@@ -137,6 +138,7 @@ def _recomputed(rig, spec, works):
     return recompute(rig.spark, spec, works, rig.servers)
 
 
+@pytest.mark.all
 def test_rows_of_arrays_and_of_generators_are_numbered_together(rig):
     topic = rig.topic()
     rig.send(topic, b'[{"a": 2}, {"a": 0}, {"a": 1}]', b'[{"a": 1}]')
@@ -158,6 +160,7 @@ def test_rows_of_arrays_and_of_generators_are_numbered_together(rig):
     ]
 
 
+@pytest.mark.all
 def test_numbers_that_a_statement_gives_are_held_to_what_those_of_a_function_are(rig):
     topic = rig.topic()
     rig.send(topic, *numbered(range(1, 4)))
@@ -168,6 +171,7 @@ def test_numbers_that_a_statement_gives_are_held_to_what_those_of_a_function_are
     assert {(r["_n"], r["part"]) for r in rig.written(work, SINK)} == {(0, 1), (1, 2), (2, 3)}
 
 
+@pytest.mark.all
 def test_deletions_go_along_and_may_be_made(rig):
     topic = rig.topic()
     rig.send(topic, *numbered(range(3)), None, keys=[b"0", b"1", b"2", b"1"])
@@ -187,6 +191,7 @@ def test_deletions_go_along_and_may_be_made(rig):
     assert made == {0: True, 1: True, 2: False}
 
 
+@pytest.mark.all
 def test_the_guide_s_statements_do_what_it_says(session):
     """Its block of code, as it stands there."""
     spec = blocks_of("transforms.md")[0].spec()
@@ -225,6 +230,7 @@ WRONG = [
 ]
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("text", "said"), WRONG, ids=[said for _, said in WRONG])
 def test_what_is_wrong_with_a_statement_is_said_with_its_place_and_nothing_is_written(rig, text, said):
     topic = rig.topic()

@@ -13,7 +13,7 @@ from ratchet.spark.task_session import TaskSession
 from .rig import numbered, spec_of
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_reused_clients_notice_deleted_records(rig, spark_connect):
     topic = rig.topic()
     rig.send(topic, *numbered(range(10)))

@@ -45,6 +45,7 @@ IN_SQL = Sql(
 )
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("transform", [None, over_tables, over_frames, IN_SQL])
 def test_what_a_test_is_shown_is_what_a_job_writes(rig, transform):
     sent = [*(json.dumps(value).encode() for value in VALUES), b"{", None]
@@ -76,6 +77,7 @@ def ages(df):
     return {SINK: df.withColumn("b", F.col("_txn_time").cast("string"))}
 
 
+@pytest.mark.all
 def test_frames_are_checked_as_tables_are(session):
     with pytest.raises(
         AssertionError, match="record 0 .* returns .*'a': 2.* with all records, but .*'a': 1.* with every second record"

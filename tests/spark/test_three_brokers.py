@@ -22,7 +22,7 @@ from ratchet.spark.engine import connect_session
 from tests.spark.rig import SINK, Rig, address, positions
 from tests.until import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.all
 BROKERS = {1: "kafka", 2: "kafka-2", 3: "kafka-3"}
 RECORDS = 12_000
 VICTIM: dict[str, int] = {}

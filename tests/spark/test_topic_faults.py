@@ -111,6 +111,7 @@ ERRORS = {
 }
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("what", ERRORS)
 def test_a_fault_before_the_slice_is_its_error_and_nothing_is_staged(rig, what):
     _, spec, work = started(rig, what=what)
@@ -123,6 +124,7 @@ def test_a_fault_before_the_slice_is_its_error_and_nothing_is_staged(rig, what):
     assert not rig.written(work, SINK)
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("what", ["records deleted", "made again"])
 def test_a_fault_between_the_first_look_and_the_read_is_its_error(rig, what):
     _, spec, work = started(rig, fault_before, what)
@@ -133,6 +135,7 @@ def test_a_fault_between_the_first_look_and_the_read_is_its_error(rig, what):
     assert rig.written(work, SINK) == []
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("what", ERRORS)
 def test_a_fault_while_spark_reads_is_found_by_the_last_look(rig, what):
@@ -144,6 +147,7 @@ def test_a_fault_while_spark_reads_is_found_by_the_last_look(rig, what):
     assert positions(rig.written(work, SINK)) == Counter((0, o) for o in range(10))
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_a_log_that_was_cut_below_the_plan_is_said_at_once(rig):
     topic, spec, work = started(rig)
@@ -153,6 +157,7 @@ def test_a_log_that_was_cut_below_the_plan_is_said_at_once(rig):
     assert not rig.written(work, SINK)
 
 
+@pytest.mark.all
 def test_what_retention_deletes_after_the_vote_is_no_loss(rig):
     topic, spec, work = started(rig)
     vote = rig.run(spec, work)
@@ -167,6 +172,7 @@ def test_what_retention_deletes_after_the_vote_is_no_loss(rig):
     assert content(rows(rig)) == Counter((0, o, o) for o in range(13))
 
 
+@pytest.mark.all
 def test_what_retention_deletes_before_the_next_plan_stops_it_and_is_named(rig):
     topic, spec, work = started(rig)
     finish(rig, spec, work)
@@ -176,6 +182,7 @@ def test_what_retention_deletes_before_the_next_plan_stops_it_and_is_named(rig):
         begin(rig.ledger, spec, Run("dag", "second"), partial(rig.client.offsets, topic), lambda *_: True)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I2")
 def test_a_slice_keeps_to_its_plan_when_the_topic_grows_and_the_next_one_takes_the_new_partition(rig):
     topic, spec, work = started(rig)
@@ -195,6 +202,7 @@ def test_a_slice_keeps_to_its_plan_when_the_topic_grows_and_the_next_one_takes_t
     assert content(rows(rig)) == Counter([*old, *new, (2, 0, 200)])
 
 
+@pytest.mark.all
 def test_a_partition_that_retention_cuts_before_anybody_plans_it_is_no_silent_loss(rig):
     topic, spec, work = started(rig)
     finish(rig, spec, work)
@@ -208,6 +216,7 @@ def test_a_partition_that_retention_cuts_before_anybody_plans_it_is_no_silent_lo
         begin(rig.ledger, spec, Run("dag", "second"), partial(rig.client.offsets, topic), lambda *_: True)
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I7")
 @pytest.mark.parametrize("what", ["deleted", "made again"])
 def test_a_replay_whose_records_are_gone_with_their_topic_is_given_up_at_once_and_the_line_goes_on(rig, what):

@@ -108,6 +108,7 @@ def united(df):
     return {SINK: df.withColumn("_n", F.lit(0)).unionByName(df.withColumn("_n", F.lit(1)))}
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("transform", [twice, united])
 def test_several_rows_of_a_record_do_not_count_it_twice(rig, transform):
     topic = rig.topic()
@@ -128,6 +129,7 @@ def aggregated_away(df):
     return {SINK: df.join(df.select(F.col("a").alias("x")).where("false"), F.col("a") == F.col("x"))}
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("transform", [nothing, aggregated_away])
 def test_what_is_dropped_is_read_all_the_same(rig, transform):
@@ -145,6 +147,7 @@ def limited(df):
     return {SINK: df.limit(3)}
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_a_limit_does_not_pass_for_a_read(rig):
     """Spark stops reading where a limit is reached: either that is refused, or all records were read anyway."""
@@ -208,6 +211,7 @@ def python_fails(df):
     return {SINK: df.withColumn("a", boom("a"))}
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("transform", "said"),
     [
@@ -249,6 +253,7 @@ def refuses_on_a_worker(df):
     return {SINK: df.withColumn("a", refuse("a"))}
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("transform", [refuses, refuses_on_a_worker])
 def test_a_transform_that_refuses_gives_its_reason_and_nothing_else(rig, transform):
     topic = rig.topic()
@@ -265,6 +270,7 @@ def null_where_it_must_not_be(df):
     return {SINK: df.withColumn("a", F.when(F.col("a") != 2, F.col("a")))}
 
 
+@pytest.mark.all
 def test_a_null_in_a_not_null_column_is_named(rig):
     topic = rig.topic()
     rig.send(topic, *numbered(range(4)))
@@ -296,6 +302,7 @@ FOREIGN = {
 }
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("transform", "sink"),
     [
@@ -322,6 +329,7 @@ def holds_a_nul(df):
     return {SINK: df.withColumn("b", F.concat(F.lit("x"), F.decode(F.unhex(F.lit("00")), "UTF-8")))}
 
 
+@pytest.mark.all
 def test_a_value_that_postgresql_cannot_hold_is_final_and_names_the_sink(rig):
     topic = rig.topic()
     rig.send(topic, *numbered(range(3)))

@@ -38,6 +38,7 @@ def read_back(spec, rig):
     return verify.recompute(rig.ledger, spec, lambda work: recompute(rig.spark, spec, work, rig.servers))
 
 
+@pytest.mark.slow
 def test_every_type_is_staged_committed_and_verified(rig):
     topic = rig.topic()
     rig.send(topic, SENT, b"{}", b'{"j": "\\u0000"}')
@@ -74,6 +75,7 @@ def in_other_forms(df):
     }
 
 
+@pytest.mark.all
 def test_what_a_transform_makes_is_staged_in_its_one_form(rig):
     topic = rig.topic()
     rig.send(topic, *numbered([7]))
@@ -94,6 +96,7 @@ def no_uuid(df):
     return {SINK: df.withColumn("u", F.lit("zz"))}
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("transform", "column", "said"),
     [
@@ -114,6 +117,7 @@ def into_keyed(df):
     return {"counts": df, "latest": df}
 
 
+@pytest.mark.all
 def test_uuids_and_times_are_keys_and_documents_are_values(rig):
     topic = rig.topic()
     rig.send(
@@ -152,6 +156,7 @@ def with_the_record(df):
     }
 
 
+@pytest.mark.all
 def test_names_as_they_are_sent_and_the_records_own_parts(rig):
     topic = rig.topic()
     before = datetime.now(UTC) - timedelta(seconds=5)
@@ -178,6 +183,7 @@ def test_names_as_they_are_sent_and_the_records_own_parts(rig):
     assert [fault for check in verify.verify(rig.ledger, spec) for fault in check.faults] == []
 
 
+@pytest.mark.all
 def test_an_array_gives_a_row_for_each_object_and_the_record_counts_once(rig):
     topic = rig.topic()
     rig.send(topic, b'[{"a": 1}, {"a": 2}]', b"[]", b'[{"a": 3}, {"a": "bad"}]', b"[]")
@@ -192,6 +198,7 @@ def test_an_array_gives_a_row_for_each_object_and_the_record_counts_once(rig):
     rig.check(spec, work, vote)
 
 
+@pytest.mark.all
 def test_a_field_that_no_message_has_is_said_when_it_is_in_none_of_the_slices(rig):
     topic = rig.topic(2)
     rig.send(topic, b'{"orderId": 1, "a": 1}', b"no json")

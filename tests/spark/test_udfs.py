@@ -101,13 +101,13 @@ def loaded(rig):
     return {"topic": topic, "RATCHET_LEDGER_URL": rig.ledger.url, "RATCHET_KAFKA": json.dumps(rig.kafka)}
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("code", [WITH_COLUMN, UDFS, WITH_SESSION], ids=["column", "udfs", "session"])
 def test_validate_reports_what_is_unchecked(project, code):
     assert "unchecked" in project(code, sys.executable, "-m", "ratchet", "validate")
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("code", "spec"),
     [(WITH_COLUMN, SPEC), (UDFS, "import udf_jobs" + SPEC), (WITH_SESSION, SPEC)],
@@ -130,7 +130,7 @@ def transform(rows):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_preview_warns_and_keeps_pickled_results(project, loaded, spark_connect):
     command = sys.executable, "-m", "ratchet", "preview", "p", "--partition=0", "--offset=0"
     output = project(EVERYDAY, *command, RATCHET_SPARK=spark_connect.spark, **loaded)
@@ -154,7 +154,7 @@ spark.stop()
 """
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("is_connect", [True, False], ids=["connect", "classic"])
 def test_udf_uses_arrow_only_where_pyspark_would(project, request, is_connect):
     url = request.getfixturevalue("spark_connect").spark if is_connect else ""
@@ -171,7 +171,7 @@ def test_spark_submit(project, loaded, rig, tmp_path, monkeypatch):
     assert sorted(row["a"] for row in rig.written(work, SINK)) == [64, 128]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_the_guides_example(session, tmp_path, monkeypatch):
     guide = (CHECKOUT / "docs/guides/transforms.md").read_text()
     (tmp_path / "udf_guide.py").write_text(re.search(r"### Use a UDF.*?```.*?\n(.*?)```", guide, re.DOTALL)[1])

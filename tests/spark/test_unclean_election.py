@@ -29,7 +29,7 @@ from .rig import Rig
 from .test_cut_logs import GONE, MORE, NEW, WAS, drain, spec_of
 from .test_three_brokers import BROKERS, state
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.all
 LEADER, FOLLOWER, OTHER = BROKERS
 PATIENCE = 180
 

@@ -221,7 +221,7 @@ def test_another_python_is_refused_until_the_right_one_is_on_the_path(tmp_path):
     assert path.startswith(str(tmp_path))
 
 
-@pytest.mark.cluster
+@pytest.mark.all
 def test_a_replaced_executor_costs_one_retry(rig, tmp_path):
     def on_cluster(server):
         master, conf = cluster.spark_master

@@ -35,6 +35,7 @@ def daemons(spark_connect) -> list[psutil.Process]:
     return [p for p in alive if "ratchet.spark.workers" in p.cmdline()]
 
 
+@pytest.mark.all
 def test_sessions_share_their_workers_which_are_bounded_by_the_cores(spark_connect):
     first, _ = workers_of(spark_connect)
     again, _ = workers_of(spark_connect)

@@ -82,6 +82,7 @@ def answers_connect(stack: Stack) -> bool:
         session.stop()
 
 
+@pytest.mark.all
 def test_postgres_answers_and_keeps_what_it_says_it_has_kept(three):
     with psycopg.connect(three.ledger_url) as conn:
         for setting, value in {"fsync": "on", "synchronous_commit": "on", "full_page_writes": "on"}.items():
@@ -91,16 +92,19 @@ def test_postgres_answers_and_keeps_what_it_says_it_has_kept(three):
     assert answers_postgres(three)
 
 
+@pytest.mark.all
 def test_kafka_answers_and_makes_no_topic_that_nobody_asked_for(three):
     until("Kafka answers", lambda: answers_kafka(three))
     settings = (three.home / "kafka" / "server.properties").read_text()
     assert "auto.create.topics.enable=false" in settings
 
 
+@pytest.mark.all
 def test_spark_connect_answers(three):
     assert answers_connect(three)
 
 
+@pytest.mark.all
 def test_every_server_listens_on_the_loopback_only(three):
     listening = [
         connection.laddr.ip
@@ -112,6 +116,7 @@ def test_every_server_listens_on_the_loopback_only(three):
     assert {ip.removeprefix("::ffff:") for ip in listening} == {"127.0.0.1"}
 
 
+@pytest.mark.all
 def test_the_password_is_for_the_user_alone(three):
     mode = (three.home / "postgres" / "password").stat().st_mode & 0o777
     assert mode == 0o600
@@ -119,6 +124,7 @@ def test_the_password_is_for_the_user_alone(three):
         psycopg.connect(three.ledger_url.replace("@", "x@"))
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("name", "answers"),
     [
@@ -138,11 +144,13 @@ def test_a_killed_server_is_restarted_with_its_data_and_it_is_said(three, said, 
     assert mine[0] in (three.home / "supervisor.log").read_text()
 
 
+@pytest.mark.all
 def test_peak_memory_is_told_by_server(three):
     peak = until("the memory of three servers is known", lambda: len(three.peak_memory()) == 3 and three.peak_memory())
     assert peak["connect"] > 100 * 2**20 and peak["kafka"] > 100 * 2**20 and peak["postgres"] > 2**20
 
 
+@pytest.mark.slow
 def test_what_is_needed_first_is_made_and_warmed_when_the_servers_for_it_are_up(scratch):
     steps = []
 
@@ -160,6 +168,7 @@ def test_what_is_needed_first_is_made_and_warmed_when_the_servers_for_it_are_up(
     assert steps == [("made", {"postgres"}), ("warmed", {"postgres"}), ("left", True)]
 
 
+@pytest.mark.all
 def test_the_end_of_a_stack_ends_every_process_and_the_next_has_the_same_urls_and_data(scratch):
     home = scratch / "twice"
     with Stack(home, {"postgres", "kafka"}) as stack:
@@ -195,6 +204,7 @@ def elsewhere(scratch, request):
     process.wait()
 
 
+@pytest.mark.all
 def test_down_from_another_terminal_ends_every_process(elsewhere):
     home, process, servers = elsewhere
     assert down(home) == f"stopped (process {process.pid} and its children)"
@@ -202,6 +212,7 @@ def test_down_from_another_terminal_ends_every_process(elsewhere):
     assert running(home) is None and down(home) == "the servers are not running"
 
 
+@pytest.mark.all
 def test_servers_do_not_outlive_a_killed_supervisor_and_the_next_start_goes_well(elsewhere):
     home, process, servers = elsewhere
     process.kill()

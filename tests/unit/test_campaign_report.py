@@ -28,6 +28,8 @@ from tests.proof.campaign.timeline import Timeline, group
 
 from .campaign_sample import COMMIT, KINDS, SHAPES, compared, fault, part, sample
 
+pytestmark = pytest.mark.slow
+
 
 class Page(HTMLParser):
     """What a browser would make of the page: its elements, and the headline's text."""

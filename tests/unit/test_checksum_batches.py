@@ -256,6 +256,7 @@ print("numba" in sys.modules)
     assert run_apart(code) == "False"
 
 
+@pytest.mark.all
 def test_a_cache_that_cannot_be_written_is_done_without(tmp_path):
     code = """
 import pyarrow as pa

@@ -83,6 +83,7 @@ def test_each_spec_is_a_dag_and_no_client_library_is_imported(tmp_path):
     assert set(said["dags"]) == specs and said["clients"] == []
 
 
+@pytest.mark.all
 def test_a_broken_spec_names_module_and_field_and_hides_no_other(tmp_path):
     package = tmp_path / "mine"
     package.mkdir()
@@ -396,6 +397,8 @@ print(*sorted(name for name in sys.modules if name in ("kafka", "pyspark", "psyc
 """
 
 
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("file", "wanted", "dags", "specs"),
     [

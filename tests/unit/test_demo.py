@@ -22,6 +22,7 @@ def planes():
     return content.planes(load_pipeline("aircraft"))
 
 
+@pytest.mark.slow
 def test_every_flight_is_there_in_time_order_with_25_broken_records_among_them(flights):
     kinds = flights.records["kind"].value_counts()
     assert kinds["ordinary"] == 336_776

@@ -106,6 +106,7 @@ def set_elsewhere(source: str) -> list[int]:
     return sorted(set(found))
 
 
+@pytest.mark.slow
 def test_importing_a_module_of_tests_changes_no_other():
     """All tests of a process share it: a limit set by an import would be every other test's too."""
     paths = (CHECKOUT / "tests").rglob("*.py")

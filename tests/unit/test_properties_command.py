@@ -20,6 +20,7 @@ commands = st.sampled_from(
 bytes_typed = st.binary(max_size=12).map(lambda said: said.decode("utf-8", "surrogateescape"))
 
 
+@pytest.mark.slow
 @EVERY
 @given(commands, st.lists(words, max_size=5))
 @example("void", ["flights", "99999999999999999999", "--reason", "x"])

@@ -147,6 +147,7 @@ def test_a_server_that_is_not_ready_in_time_shows_the_end_of_its_log(tmp_path, s
         supervisor.start([server(tmp_path, "echo still thinking; exec sleep 60", seconds_to_start=1)])
 
 
+@pytest.mark.slow
 def test_working_server_outlasts_its_timeout(tmp_path, lines, monkeypatch):
     monkeypatch.setattr("ratchet.dev.stack.supervisor.REPORT_EVERY", 0.3)
     # As in a JVM, the main thread sleeps while another one works.
@@ -166,7 +167,7 @@ def test_working_server_outlasts_its_timeout(tmp_path, lines, monkeypatch):
     assert lines[1].startswith("script is still starting after ")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("script", "symptom"),
     [
@@ -186,6 +187,7 @@ def test_a_server_that_cannot_be_executed_is_said(tmp_path, supervisor):
         supervisor.start([broken])
 
 
+@pytest.mark.slow
 def test_a_server_that_keeps_ending_is_restarted_with_growing_pauses(tmp_path, supervisor, lines, monkeypatch):
     monkeypatch.setattr("ratchet.dev.stack.supervisor.PAUSES", (0.1, 0.2, 0.4))
     supervisor.start([server(tmp_path, f"echo up; test -e {tmp_path}/bad || exec sleep 60; exit 7")])
@@ -207,6 +209,7 @@ def test_a_server_that_keeps_ending_is_restarted_with_growing_pauses(tmp_path, s
     until("the script is started again", lambda: lines[-1] == f"script was restarted (process {pid})")
 
 
+@pytest.mark.slow
 def test_what_a_killed_server_has_left_ends_before_it_is_restarted(tmp_path, supervisor, lines):
     supervisor.start([server(tmp_path, f"sleep 60 & echo $! > {tmp_path}/child; echo up; wait")])
     child = psutil.Process(int((tmp_path / "child").read_text()))
@@ -215,6 +218,7 @@ def test_what_a_killed_server_has_left_ends_before_it_is_restarted(tmp_path, sup
     assert not alive(child)
 
 
+@pytest.mark.all
 def test_stop_ends_grandchildren_and_those_that_ignore_sigterm(tmp_path, supervisor):
     stubborn = "trap '' TERM; (trap '' TERM; sleep 60) & echo up; wait; sleep 60"
     supervisor.start([server(tmp_path, stubborn, stop_signal=signal.SIGHUP)])
@@ -224,6 +228,7 @@ def test_stop_ends_grandchildren_and_those_that_ignore_sigterm(tmp_path, supervi
     assert not [p for p in processes if alive(p)]
 
 
+@pytest.mark.all
 def test_stop_ends_what_is_started_while_it_ends_others(tmp_path, supervisor):
     # Like a worker whose task is ended, and that takes up the next one, in a session of its own.
     started = "setsid sleep 60 & echo $! >"
@@ -242,6 +247,7 @@ def test_peak_memory_counts_the_whole_family(tmp_path, supervisor, monkeypatch):
     until("the script's memory is known", lambda: supervisor.peak_memory().get("script", 0) > 50_000_000)
 
 
+@pytest.mark.slow
 def test_orphans_of_a_killed_supervisor_are_ended_by_the_next_start(tmp_path, supervisor, lines):
     # The supervisor that is killed: its server dies with it, its server's child does not.
     script = f"sleep 60 & echo $! > {tmp_path}/child; echo up; wait"

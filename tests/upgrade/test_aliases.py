@@ -41,6 +41,7 @@ def test_package_with_moved_names_keeps_its_resources() -> None:
     assert (resources.files("ratchet.ledger") / "migrations" / "script.py.mako").is_file()
 
 
+@pytest.mark.slow
 def test_aliases_are_lazy_and_survive_reimporting_the_package() -> None:
     program = """
 import sys, ratchet

@@ -41,6 +41,7 @@ def test_pinned_hashes_are_those_of_the_release(tmp_path: Path) -> None:
     assert json.loads(python(extract(FORMAT_2, tmp_path, "include"), hashed_specs.__file__)) == PINNED
 
 
+@pytest.mark.slow
 def test_new_field_changes_the_hash_only_when_it_differs_from_its_default(tmp_path: Path) -> None:
     """A copy of the package gets a new field in the base class of all declarations."""
     package = tmp_path / "include" / "ratchet"

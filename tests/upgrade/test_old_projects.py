@@ -74,6 +74,7 @@ def without_additions(new: Any, old: Any) -> Any:
     return new
 
 
+@pytest.mark.slow
 def test_format_1_specs_keep_their_values_and_defaults(tmp_path: Path) -> None:
     old = json.loads(python(extract(FORMAT_1, tmp_path / "release", "include"), "-c", DUMP_SPECS))
     new = json.loads(python(extract(FORMAT_1, tmp_path / "project", *PROJECT), "-c", DUMP_SPECS))

@@ -13,6 +13,8 @@ from ratchet.protocol.commit import commit
 from ratchet.protocol.votes import cast_vote
 from tests.ledger.staging import PLAIN, Log, a_try, appended, planned, rows_of, start, vote_of, write_all
 
+pytestmark = pytest.mark.slow
+
 
 def prefixed(prefix: str) -> Pipeline:
     measures = dict.fromkeys(("sum", "min", "max"), "a bigint")

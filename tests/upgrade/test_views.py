@@ -10,6 +10,8 @@ from ratchet.operate.migrate import migrate
 
 from .releases import FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5, extract, python
 
+pytestmark = pytest.mark.slow
+
 MIGRATE = "import sys; from ratchet.operate.migrate import migrate; migrate(sys.argv[1], [])"
 COLUMNS = "select table_name, column_name, udt_name from information_schema.columns where table_schema = %s"
 OTHERS = [pytest.param(release, marks=pytest.mark.all) for release in (FORMAT_2, FORMAT_3, FORMAT_5)]

@@ -29,6 +29,8 @@ from tests.until import until
 from ..staging import SPEC, Log, a_try, appended, committed, do_slice, planned, start, state
 from ..task import Task
 
+pytestmark = pytest.mark.slow
+
 After = Callable[[], str]
 """Takes the ledger away, and gives the URL of the one that comes in its place."""
 

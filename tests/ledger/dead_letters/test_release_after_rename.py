@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ratchet.ledger.work import Run
 from ratchet.operate.migrate import migrate
 from ratchet.operate.replays import release, replay
@@ -13,6 +15,8 @@ from ratchet.spec.pipeline import DEAD_LETTERS
 
 from ..migrations.test_renames import LATER, NEW, OLD, Line, line, rows_of
 from ..staging import always_active, contents, do
+
+pytestmark = pytest.mark.slow
 
 __all__ = ["line"]
 

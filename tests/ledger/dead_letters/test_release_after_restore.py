@@ -19,6 +19,8 @@ from ratchet.protocol.votes import cast_vote
 from ..releasing import SPEC, good, released, second, three
 from ..staging import a_try, made_vote
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def backup(rich_ledger):

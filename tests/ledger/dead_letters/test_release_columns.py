@@ -16,6 +16,8 @@ from ratchet.operate.verification.destinations import tally
 from ratchet.testing import Endpoint, Sandbox
 from tests.participants.readers import tuples
 
+pytestmark = pytest.mark.slow
+
 AUDIT = "a test", "amy"
 COPY, STORED = Table("copied", database="other"), 'ratchet_delta."public.sales"'
 OWN = (

@@ -21,6 +21,8 @@ from tests.proof.reference import ROWS, Made
 from ..releasing import OTHER, SPEC, Line, bad, first, good, released, second, three
 from ..staging import always_active, contents, do, expire
 
+pytestmark = pytest.mark.slow
+
 WITHOUT = SPEC.model_copy(update={"sinks": [sink for sink in SPEC.sinks if sink.name not in (ROWS, "own")]})
 """The same line without two of its sinks."""
 WIDER = SPEC.model_copy(update={"sinks": [Append(ROWS, columns="a bigint, b string"), *SPEC.sinks[1:]]})

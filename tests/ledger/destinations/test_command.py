@@ -35,6 +35,7 @@ def ratchet(ledger, elsewhere):
     return run
 
 
+@pytest.mark.slow
 def test_detach_then_attach_catches_up(ledger, log, elsewhere, ratchet):
     sent(ledger, elsewhere, log, "a")
     why = ["--reason", "the warehouse moves"]

@@ -81,6 +81,7 @@ def test_attached_destination_catches_up(ledger, log, elsewhere):
     assert faults(ledger) == ["transaction 3 is committed, but was never queued for delivery"]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_attach_delivers_replayed_rows(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")

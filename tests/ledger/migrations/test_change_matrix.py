@@ -223,6 +223,7 @@ TAKEN_BACK = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "refused"), TAKEN_BACK)
 def test_change_is_reversible_until_rows_use_it(grown, name, refused):
     line, changed = grown(GROWN), NAMED[name].of(GROWN)
@@ -258,6 +259,7 @@ def test_compaction_by_old_spec_keeps_new_columns(grown):
     line.is_right()
 
 
+@pytest.mark.slow
 def test_verify_finds_a_dropped_user_column(grown):
     line = grown(GROWN)
     line.migrated(NAMED["own: column dropped"].of(GROWN))

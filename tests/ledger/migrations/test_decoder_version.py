@@ -35,6 +35,7 @@ def state(ledger, txid=1):
     return row.state, row.epoch, row.decoder_version
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     ("log", "epoch", "version"),
     [(Log(), 2, DECODER_VERSION), (Log(beginning={0: 3, 1: 0}), 1, 1), (Log(topic_id="recreated"), 1, 1)],

@@ -154,6 +154,7 @@ def line(ledger_url: str, log: Log) -> Iterator[Line]:
         yield Line(ledger, log)
 
 
+@pytest.mark.slow
 def test_rename_keeps_values_in_every_sink(line):
     line.one(OLD), line.one(OLD)
     line.run("create view theirs as select a, count(*) as n from every group by a")
@@ -198,6 +199,7 @@ def test_rename_keeps_values_in_every_sink(line):
     assert line.faults(NEW) == []
 
 
+@pytest.mark.slow
 def test_verify_finds_damage_from_before_a_rename(line):
     line.one(OLD)
     line.run("alter table mine rename column a to x")

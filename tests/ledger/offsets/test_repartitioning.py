@@ -38,6 +38,7 @@ from ..staging import always_active, do, positions_of, start
 KEPT_NOT = SPEC.model_copy(update={"keep_deltas": timedelta(0)})
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I3")
 def test_old_partitions_are_drained_first(moving, topic):
     topic.produce(*KEYS)
@@ -146,6 +147,7 @@ def test_later_records_go_to_the_next_generation(moving, topic, state):
     is_exact(moving, topic)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I3")
 def test_replay_does_not_override_moved_keys(moving, topic):
     topic.produce(*KEYS[:6])

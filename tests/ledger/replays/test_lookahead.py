@@ -38,7 +38,7 @@ def work(box, runner, start, process=None):
     return runner.work(process or box.process, box._open, lookahead=Lookahead(start))
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "commits_before"),
     [

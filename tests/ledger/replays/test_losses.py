@@ -186,7 +186,7 @@ def test_no_warning_for_a_field_that_cannot_be_the_earlier_one(loaded, private, 
     assert column(box, "amount") == [14, None]
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "recorded"), [("debezium", True), ("connect", True), ("debezium", False)])
 def test_a_changed_scale_needs_acceptance(loaded, kind, recorded):
     declare, encode = FORMATS[kind]

@@ -134,7 +134,7 @@ def test_large_replay_scans_the_deltas(sandbox, monkeypatch):
     assert box.verify() == []
 
 
-@slow(except_first=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "damage",
     [

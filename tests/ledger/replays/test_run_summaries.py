@@ -45,6 +45,7 @@ def box(postgres):
         yield box
 
 
+@pytest.mark.slow
 def test_span_and_changed_sinks(box):
     box.commit([sale(1, on=1), sale(2, on=9)])
     box.commit([sale(3, on=20)])

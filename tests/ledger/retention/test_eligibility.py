@@ -131,6 +131,7 @@ def test_a_period_names_its_prepared_transactions(open_shop, start):
     assert shop.queued() == [4]
 
 
+@pytest.mark.slow
 def test_a_release_by_withdrawn_code_is_stale(open_shop):
     shop = open_shop(PLAIN, transform=f"{__name__}:rejecting")
     shop.edit(transform=f"{__name__}:faulty")
@@ -144,7 +145,7 @@ def test_a_release_by_withdrawn_code_is_stale(open_shop):
     assert shop.box.ids("plain") == [1, 3] and shop.spans() == []
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("recorded", [True, False])
 def test_a_table_that_another_route_took_over_keeps_its_rows(postgres, recorded):
     def spec(**sinks):

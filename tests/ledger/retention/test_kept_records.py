@@ -71,6 +71,7 @@ def advised(output):
     return re.search(r"`ratchet (prune [^`]*)`", output)[1].replace("…", "advised")
 
 
+@pytest.mark.slow
 def test_expiry_counts_from_the_commit_and_frees_compaction(open_shop):
     shop = open_shop(PLAIN, TOTALS, keep_records=WEEK, keep_deltas=NOW)
     assert maintain(shop) == "" and kept(shop) == [1, 2, 3]

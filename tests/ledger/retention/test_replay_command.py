@@ -82,6 +82,7 @@ def open_shop(sandbox, monkeypatch):
     return lambda *sinks, **options: Shop(sandbox(*sinks, **options), monkeypatch)
 
 
+@pytest.mark.slow
 def test_dates_select_preview_and_cancel(open_shop):
     shop = open_shop(PLAIN, timezone="Europe/Berlin")
     day = "replay shop --from-time '3 March 2024' --to-time 2024-03-03"

@@ -43,6 +43,7 @@ def by_a_later_pause(box):
     return " ".join(lines_of(pauses.pause_at(box.ledger, box.spec, 9, *AUDIT)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("proceed", [by_resume, pytest.param(by_a_later_pause, marks=pytest.mark.all)])
 def test_retention_continues_without_the_sink(retired, proceed):
     box, lake, _ = retired

@@ -7,6 +7,8 @@ import pytest
 from benchmarks.keyed import WRITTEN, KeyedLine
 from ratchet import Accumulate, First, Upsert
 
+pytestmark = pytest.mark.slow
+
 KEYS, FEW, MANY = 8, 100, 2_000
 READ = 40 * KEYS
 """What is read of deltas and state at most: each row of the transaction a few times, and a few more of its key."""

@@ -26,6 +26,8 @@ from ratchet.protocol.planning.follow_up_runs import abandoned_work, wants_anoth
 
 from ..staging import SPEC, always_active, committed, do_slice, fail, start
 
+pytestmark = pytest.mark.slow
+
 PAST, EARLY = 2_000, 50
 FEW = 150
 """Rows and entries of indexes: more than any step looks at, and far fewer than there are."""

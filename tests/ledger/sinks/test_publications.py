@@ -50,6 +50,7 @@ def findings(box):
     return list(examine(check for check in database.checks(box.ledger) if check.code == "publication"))
 
 
+@pytest.mark.slow
 def test_every_table_works_when_published(sandbox, monkeypatch):
     box = sandbox(
         Append("sales.plain", columns=COLUMNS),

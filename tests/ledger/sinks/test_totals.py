@@ -410,7 +410,7 @@ def two_commits(sandbox, parent):
     return box
 
 
-@slow(except_first=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("parent", "damage"), [*(("first", each) for each in DAMAGE), ("upsert", "changed"), ("null keys", "deleted")]
 )

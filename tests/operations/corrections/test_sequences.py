@@ -91,7 +91,7 @@ SEQUENCES = {
 """The first code version, the steps, and the outcome of the last step."""
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("name", SEQUENCES)
 def test_last_step_has_its_outcome(postgres, name):
     code, steps, expected = SEQUENCES[name]

@@ -15,7 +15,7 @@ from .pipelines import mirror, payments
 from .producers import MAKES
 from .readers import Reading
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 
 
 def produce(topics, start, count=1000):

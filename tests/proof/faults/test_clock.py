@@ -17,6 +17,8 @@ from .clock import Clock, Clocks
 from .conftest import Endure
 from .kinds import NAMES, STEPS, fault
 
+pytestmark = pytest.mark.slow
+
 CLOCK = """
 import time
 print("up", flush=True)

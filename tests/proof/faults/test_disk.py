@@ -18,6 +18,8 @@ from .disk import Disk, DiskFull, Refused
 from .fault import has_struck
 from .kinds import fault
 
+pytestmark = pytest.mark.slow
+
 
 def own_thread(work) -> None:
     """Do something in a thread that ends with it: what it has mounted is seen by nobody else, and gone afterwards.

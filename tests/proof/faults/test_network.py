@@ -25,6 +25,8 @@ from .conftest import Endure
 from .kinds import ROUTES, fault
 from .network import Network, Route, Trouble, Way
 
+pytestmark = pytest.mark.slow
+
 MINE = Route("mine", frozenset({"me"}), "echo")
 
 

@@ -123,7 +123,7 @@ def by_tests(copy: Copy, *which: str, seconds: float = SECONDS, imports: tuple[s
     """The first of these tests that has failed; None if none has."""
     # Imported first, so that a module that does not load is not mistaken for a failed test.
     program = f"import {', '.join(['pytest', *imports])}; raise SystemExit(pytest.main())"
-    done = copy.run("-c", program, "-x", "-q", "-p", "no:cacheprovider", *which, seconds=seconds)
+    done = copy.run("-c", program, "-x", "-q", "-m", "", "-p", "no:cacheprovider", *which, seconds=seconds)
     if done.returncode == 0:
         return None
     if done.returncode is None:

@@ -17,6 +17,8 @@ from . import inject
 from .inject.ratchet_points.points import DIRECTORY
 from .points import Armoury, Point, read_trace
 
+pytestmark = pytest.mark.slow
+
 ASKS_TWICE = """
 import contextlib, os
 from ratchet import errors

@@ -21,7 +21,7 @@ from .sidebyside import side_by_side
 from .trial import Outcome, Trial
 from .written import group_points, group_writes, unseen
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.all, pytest.mark.timeout(900)]
 
 PREPARED = "process: protocol.prepare.prepare_if_complete > ledger.transactions.move: UPDATE ratchet.transactions"
 VOTED = "process: protocol.process.process_slice > protocol.votes.cast_vote: COMMIT"

@@ -14,7 +14,8 @@ from typing import Any
 
 import pytest
 
-from tests.sidebyside import FAULTS, group_of, grouped, module_of
+from tests.durations import module_of
+from tests.sidebyside import FAULTS, group_of, grouped
 
 from .results import source_hash, write_entries
 

@@ -73,6 +73,7 @@ def make_topic(kafka_properties):
 # The console consumer.
 
 
+@pytest.mark.all
 def test_every_committed_record_is_read_with_its_bytes_and_no_other(make_topic):
     topic = make_topic(3)
     odd = [
@@ -96,6 +97,7 @@ def test_every_committed_record_is_read_with_its_bytes_and_no_other(make_topic):
     assert sorted(found, key=lambda r: r[:2]) == topic.wanted and len(found) == len(odd) ** 2 + 1
 
 
+@pytest.mark.all
 def test_what_was_not_read_to_its_end_is_no_answer(make_topic):
     topic = make_topic()
     topic.transact((0, None, b"first"))
@@ -218,6 +220,7 @@ WRONG = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["orders", "events", "accounts"])
 def test_whatever_is_wrong_is_found_and_named(name, ledger_url):
     tables = Tables(ledger_url, name)
@@ -238,6 +241,7 @@ def test_only_the_first_differences_are_named_and_all_are_counted(ledger_url):
     assert testimony.lost.first == [f"archive_rows: partition 0, offset {10 + i}, row 0" for i in range(20)]
 
 
+@pytest.mark.all
 def test_a_whole_topic_is_held_against_the_tables(make_topic, ledger_url):
     topic = make_topic(4)
     topic.transact((0, None, said(k="a", v=1)), (0, b"\x00", b"\xff"), (1, None, said(k="a", v=2)))
@@ -283,6 +287,7 @@ def test_records_of_a_voided_transaction_should_be_nowhere(make_topic, ledger_ur
 # The producers.
 
 
+@pytest.mark.all
 def test_two_thirds_are_committed_and_what_was_aborted_is_not_read(kafka_properties):
     create_topics(kafka_properties, {"accounts": 2})
     there = any(end for _, end in ends(kafka_properties, "accounts", "read_committed").values())

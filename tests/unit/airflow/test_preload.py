@@ -13,6 +13,8 @@ import pytest
 
 from ratchet.dev.stack import CHECKOUT
 
+pytestmark = pytest.mark.slow
+
 FORKS = """
 import json, os, runpy, sys
 from pathlib import Path
@@ -61,6 +63,7 @@ def test_a_task_has_this_project_loaded_unless_its_files_have_changed(tmp_path: 
     assert said(tmp_path, CHANGES) == [[True, None], [False, 1], [True, None]]
 
 
+@pytest.mark.all
 def test_what_a_broken_version_has_left_is_forgotten_when_it_is_mended(tmp_path: Path):
     assert said(tmp_path, IS_MENDED) == [[False, 1], [False, None]]
 

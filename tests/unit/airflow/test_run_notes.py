@@ -17,6 +17,8 @@ from sqlalchemy.orm import Session
 from ratchet.airflow.reporting import notes
 from ratchet.airflow.run_launcher import SUMMARY
 
+pytestmark = pytest.mark.slow
+
 BEGIN = {"dag_id": "orders", "run_id": "run", "task_id": "begin"}
 
 

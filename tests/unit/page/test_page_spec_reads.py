@@ -8,7 +8,7 @@ import pytest
 from ratchet import Append, Json, Pipeline, Topic
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_source_differences_check_the_files_once(monkeypatch):
     from ratchet.page import pipelines, queries
 

@@ -23,7 +23,7 @@ def test_limits():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(("processes", "factor"), [(0, 1), (1, 1), (3, 2)])
 def test_parallel_runs_get_longer_deadlines(tmp_path, processes, factor):
     (tmp_path / "pytest.ini").write_text("[pytest]\n")

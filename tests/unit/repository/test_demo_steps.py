@@ -16,7 +16,7 @@ from ratchet.dev.stack import CHECKOUT
 from ratchet.spec.loading import load_pipeline
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_descendant_is_killed():
     with subprocess.Popen(["sleep", "30"]) as child:
         assert kill_descendant(child.pid)
@@ -30,7 +30,7 @@ def test_ended_process_is_not_reported_as_killed():
     assert not kill_descendant(child.pid)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_other_process_is_spared():
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as sibling:
         program = f"from ratchet.dev.demo.kill import kill_descendant; print(kill_descendant({sibling.pid}))"

@@ -48,6 +48,7 @@ def locked(file: str) -> list[tuple[str, str]]:
     return re.findall(r"^([a-z][\w.-]*)==(\S+)", (ROOT / file).read_text(), re.MULTILINE)
 
 
+@pytest.mark.slow
 def test_every_imported_package_is_declared():
     imported = set()
     for path in (ROOT / "include" / "ratchet").rglob("*.py"):

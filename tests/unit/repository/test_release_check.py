@@ -79,7 +79,7 @@ def test_failures_are_collected_and_retried_on_request(root, capsys):
     assert row(root, "one").startswith("Passed after 1 failed attempt |")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_interrupted_run_resumes(root, interruptible):
     interrupt = f"trap 'touch stopped; exit' INT; sleep 0.2; kill -INT {os.getpid()}; sleep 30"
     checks = {"one": [step("a"), step("b", f"test -e stopped || {{ {interrupt}; }}"), step("c")]}
@@ -88,7 +88,7 @@ def test_interrupted_run_resumes(root, interruptible):
     assert main(root, checks, []) == 0 and calls(root) == "abbc"
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("trap", ["", 'trap "" TERM;'], ids=["ordinary", "ignores-sigterm"])
 def test_interruption_ends_processes_in_other_sessions(root, interruptible, monkeypatch, trap):
     monkeypatch.setattr(runner, "SHUTDOWN_SECONDS", 0.5)
@@ -144,7 +144,7 @@ def test_steps_name_existing_targets_and_modules():
             assert ROOT.joinpath(*module.split("."), "__main__.py").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("workers", ["0", "1"])
 def test_journal_repeats_only_unfinished_or_changed_modules(root, workers):
     test = "def test_{0}():\n    with open('calls', 'a') as file: file.write('{0}')\n"

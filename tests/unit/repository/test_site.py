@@ -13,6 +13,8 @@ import pytest
 
 from tests.unit.test_docs import FENCE, ROOT
 
+pytestmark = pytest.mark.slow
+
 PAGES = [path.relative_to(ROOT / "docs") for path in sorted((ROOT / "docs").rglob("*.md"))]
 
 
@@ -54,6 +56,7 @@ def test_every_code_block_is_one_and_every_heading_has_its_place(pages: Path):
         assert len(re.findall(r"<h[2-6] ", made)) >= len(re.findall(r"^##+ ", text, re.MULTILINE)), page
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("target", ["nowhere.md", "glossary.md#nothing-of-this-name"])
 def test_a_link_that_leads_nowhere_is_named(site: Path, target: str):
     with (site / "docs" / "index.md").open("a") as page:

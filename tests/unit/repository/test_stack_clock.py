@@ -15,6 +15,8 @@ from ratchet.dev.stack.supervisor import Supervisor
 from tests.unit.test_stack import alive, server
 from tests.until import until
 
+pytestmark = pytest.mark.slow
+
 SHIFTS = [-3600, 6]
 HOLDS_LOCK = "import sys, time; lock = open(sys.argv[1], 'a'); print(flush=True); time.sleep(60)"
 

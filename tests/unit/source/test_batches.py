@@ -64,6 +64,7 @@ def logs(draw) -> list[Batch]:
     return found
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=300)
 @given(logs(), st.data())
 def test_what_is_written_is_read_whole_and_cut_anywhere(log, data):
@@ -234,11 +235,13 @@ def test_a_marker_that_compaction_emptied_ends_nothing():
     assert [row[3] for row in decode(b"".join(b.bytes() for b in log), aborted=[(1, 0)])] == [b"b"]
 
 
+@pytest.mark.slow
 def test_importing_the_source_loads_no_compiled_code():
     script = "import sys, ratchet.source.fetch.reader; sys.exit('numba' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", script]).returncode == 0
 
 
+@pytest.mark.slow
 def test_compiled_code_that_can_be_kept_nowhere_is_compiled_all_the_same():
     """And a process that only reads does not import what it does not need."""
     script = """

@@ -217,6 +217,7 @@ def reading_of(monkeypatch):
     return read
 
 
+@pytest.mark.slow
 def test_whatever_brokers_do_a_reading_is_exact(reading_of):
     for seed in range(1_500):
         chance = random.Random(seed)

@@ -37,6 +37,7 @@ def write(folder, files):
         (folder / name).write_text(text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("deployed", "folder", "start", "edited", "module"),
     [
@@ -64,7 +65,7 @@ def test_only_a_different_copy_is_refused(tmp_path, monkeypatch, deployed, folde
     check(module)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("command", ["preview p", "release p --dry-run", "replay p --from 1 --dry-run"])
 def test_each_preview_refuses_an_edited_spec(tmp_path, command):
     spec = "ratchet_pipelines/p.py"

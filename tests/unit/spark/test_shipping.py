@@ -11,7 +11,7 @@ from pyspark import cloudpickle
 
 from ratchet.spark.shipping import sender, snapshot
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.all
 
 FEES = "from importlib.resources import files\nFEE = {} + int((files('tariffs') / 'base.txt').read_text())"
 WORKER = """

@@ -35,7 +35,7 @@ def project(tmp_path, monkeypatch):
     return tmp_path
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("file", "changed"),
     [
@@ -69,7 +69,7 @@ def test_an_edit_during_packing_is_refused(project):
         environment.write(environment.project, project / "layer")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_package_upgraded_during_packing_is_not_cached(project):
     environment = Environment(spec())
     _, packages, _ = environment.libraries

@@ -27,6 +27,7 @@ def executor(tmp_path):
     return run
 
 
+@pytest.mark.slow
 def test_a_different_version_is_refused_even_if_it_lacks_the_check(executor, tmp_path):
     assert executor(checked(iter)) == "[1, 2]"
     (tmp_path / "ratchet/spark/version_check.py").unlink()
@@ -38,6 +39,7 @@ def test_a_missing_ratchet_names_the_archive_command(executor, tmp_path):
     assert re.search("cannot import ratchet .*`ratchet archive`", executor(checked(iter)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("changed", ["billing", "tax_rates"])
 def test_an_archive_with_an_old_transform_or_helper_is_refused(executor, tmp_path, monkeypatch, changed):
     (tmp_path / "billing.py").write_text("import json, pyarrow\nfrom tax_rates import VAT")

@@ -41,6 +41,7 @@ def test_a_file_that_is_gone_is_changed(module):
     assert workers.changed_since(before)
 
 
+@pytest.mark.slow
 def test_the_age_of_this_process_is_that_since_its_start():
     program = """
 import time
@@ -54,6 +55,7 @@ print(time.monotonic_ns() - first_statement, workers._age())
     assert running <= age <= time.monotonic_ns() - launched + 2 * tick
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_new", [True, False])
 def test_what_a_worker_has_loaded_for_its_first_task_is_left_alone_by_the_collector_from_then_on(is_new):
     loaded: list[list[object]] = []

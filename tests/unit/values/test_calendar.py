@@ -28,7 +28,7 @@ CHANGES = [
 ]
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("zone", "day"), CHANGES)
 def test_boundaries_match_a_clock_that_is_read_every_five_minutes(zone, day):
     change = pd.Timestamp(day, tz="UTC")

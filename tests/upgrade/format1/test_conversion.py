@@ -29,6 +29,8 @@ from tests.proof.reference import Fold
 from .conftest import ANALYST, OWNER, PIPELINES, READER, Database
 from .scenario import ENDS, RICH, SPECS, TYPED, rich_rows, typed_rows
 
+pytestmark = pytest.mark.slow
+
 CATALOG = """
 with spaces as (select * from pg_namespace where nspname !~ '^(pg_|information_schema)'),
 relations as (select * from pg_class where relnamespace in (select oid from spaces))
@@ -321,7 +323,7 @@ def test_the_conversion_waits_for_a_reader(old):
     assert faults(old, *SPECS) == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_converted_sinks_keep_their_history(old):
     migrate(old.url(), SPECS)
     assert old.query("select pipeline, sink, txids::text from ratchet.gaps where cause = 'added'", READER) == []

@@ -102,6 +102,7 @@ def test_file_names_give_the_revisions_in_the_order_of_alembic():
     assert tuple(reversed(newest_first)) == migrations.REVISIONS
 
 
+@pytest.mark.slow
 def test_a_new_revision_waits_for_open_transactions_and_then_locks_out_the_older_version(newer, ledger_url):
     migrate(ledger_url, [SPEC])
     database = Database(ledger_url)

@@ -77,6 +77,7 @@ def test_empty_commit_advances_the_marker(lake):
     assert lake.rows() == appended(lake.ledger) != []
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1", "I2")
 def test_one_concurrent_delivery_succeeds(lake):
     spec = lake.spec

@@ -20,6 +20,7 @@ def test_every_type(bare, log, home, mode):
     assert {"a", "s", "day", "ts", "document", "unset", "_txid"} <= {*still_skipped}
 
 
+@pytest.mark.slow
 def test_every_type_after_a_merge(bare, log, home):
     pipeline = FilteredPipeline(bare, log, home, mode="upsert").migrate()
     pipeline.run(inserted)

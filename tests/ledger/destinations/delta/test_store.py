@@ -48,6 +48,7 @@ def by_proxy(in_store: LakeOf, bucket: Bucket, between: Between, monkeypatch: py
     return LakeOf(in_store.ledger, Where.within(bucket, between.url), in_store.log)
 
 
+@pytest.mark.slow
 def test_one_concurrent_conditional_put_succeeds(bucket):
     """What all that follows rests on; a store that looks first and writes then fails here."""
     for number in range(20):
@@ -67,6 +68,7 @@ def test_one_concurrent_conditional_put_succeeds(bucket):
         assert done == [bucket.ask("GET", f"key-{number}").content]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1", "I3", "I7")
 def test_table_matches_after_commits_and_replays(in_store, bucket):
     in_store.run("a")

@@ -24,6 +24,8 @@ from tests.ledger.running import here
 from tests.ledger.staging import appended
 from tests.s3proxy import LOGIN, PASSWORD, Bucket
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def silent() -> Iterator[str]:

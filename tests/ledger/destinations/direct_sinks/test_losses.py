@@ -202,7 +202,7 @@ def test_unmounted_disk_is_an_outage(pipeline: DirectPipeline, tmp_path):
     assert pipeline.commit(begun).txids == (1,)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
 def test_files_lost_after_commit_can_be_replayed(pipeline: DirectPipeline):
     pipeline.run()
     lost = prepare_and_lose(pipeline, decide=True)

@@ -97,7 +97,7 @@ def test_replay_finds_rows_without_statistics(pipeline: DirectPipeline):
     pipeline.assert_exact()
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
 @in_iceberg
 @pytest.mark.parametrize(
     ("change", "problem"), [(repartition, "partitioning was changed"), (drop_and_add, "was dropped")]

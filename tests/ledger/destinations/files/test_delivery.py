@@ -91,6 +91,7 @@ def test_empty_commit_advances_the_marker(files):
     assert files.rows() == appended(files.ledger) != []
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1", "I2")
 def test_one_concurrent_delivery_succeeds(files):
     for number, run in enumerate("abcd", 1):

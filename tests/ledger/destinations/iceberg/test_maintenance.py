@@ -10,6 +10,8 @@ from tests.ledger.destinations.icebergs import IcebergOf
 from tests.ledger.destinations.keyed_places import Keyed, Place, row
 from tests.ledger.staging import appended
 
+pytestmark = pytest.mark.slow
+
 RELEASES = ["current", pytest.param("0.1", marks=pytest.mark.all)]
 
 

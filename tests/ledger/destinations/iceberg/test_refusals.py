@@ -23,6 +23,7 @@ from tests.ledger.staging import appended
 later = partial(pytest.param, marks=pytest.mark.all)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_a_file_that_cannot_be_rewritten_is_named(in_postgresql, tmp_path):
     iceberg = in_postgresql

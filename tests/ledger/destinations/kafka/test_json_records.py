@@ -114,6 +114,7 @@ def rendered(content: Content, key: Column | None = None) -> list[Record]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_every_type_matches_with_every_key(change: Change, grouped: Change):
     assert list(assembled(change)) == rendered(change)

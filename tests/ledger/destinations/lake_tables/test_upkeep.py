@@ -33,6 +33,7 @@ def command(pipeline, ratchet, monkeypatch):
     return ratchet
 
 
+@pytest.mark.slow(except_first=True)
 @homes("delta", "iceberg", "delta-s3", "iceberg-rest")
 def test_dry_run_upkeep_and_repetition(pipeline, home, command):
     assert "has not been written yet" in command("optimize", "line")[1]
