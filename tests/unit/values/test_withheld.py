@@ -73,9 +73,9 @@ def raised(error: Exception) -> Exception:
 
 
 def test_an_error_is_named_by_its_class_and_the_persons_own_line():
-    assert named(raised(KeyError(SECRET))).startswith("KeyError at unit/test_withheld.py:")
+    assert named(raised(KeyError(SECRET))).startswith("KeyError at values/test_withheld.py:")
     behind = IntegrityError(f"insert … {SECRET}", {"iban": SECRET}, refusal())
-    assert named(raised(behind)).startswith("UniqueViolation (23505) at unit/test_withheld.py:")
+    assert named(raised(behind)).startswith("UniqueViolation (23505) at values/test_withheld.py:")
     theirs, library = "/home/me/ratchet/jobs/orders.py", str(Path(unfit.__file__))
     installed = "/srv/.venv/lib/python3.11/site-packages/pandas/core/frame.py"
     inner = [(library, 1, "f"), (installed, 2, "f")]
@@ -92,7 +92,7 @@ def test_no_error_leaves_with_those_that_led_to_it(error):
         except LookupError as before:
             raise error from before
     text = "".join(traceback.format_exception(left.value))
-    assert SECRET not in text and ("position 7" in text or "at unit/test_withheld.py" in text)
+    assert SECRET not in text and ("position 7" in text or "at values/test_withheld.py" in text)
 
 
 def test_what_may_pass_is_left_as_it_is():
@@ -121,7 +121,9 @@ def test_an_error_that_no_command_expects_quotes_no_value_where_a_pipeline_is_pr
     said = capsys.readouterr().err + "".join(traceback.format_exception(raised.value))
     assert (SECRET in said) == (not is_private)
     if is_private:
-        assert "in fail" in said and "error: ValueError at unit/test_withheld.py:" in said and "RATCHET_DEBUG=1" in said
+        assert (
+            "in fail" in said and "error: ValueError at values/test_withheld.py:" in said and "RATCHET_DEBUG=1" in said
+        )
     monkeypatch.setenv("RATCHET_DEBUG", "1")
     with pytest.raises(ValueError, match=SECRET):
         cli.main(fail)
