@@ -79,13 +79,16 @@ class Databases:
             yield
 
     @contextmanager
-    def copied(self, key: str, fill: Callable[[str], T]) -> Iterator[tuple[str, T]]:
+    def copied(
+        self, key: str, fill: Callable[[str], T], specs: Sequence[Pipeline] = (), before: str = ""
+    ) -> Iterator[tuple[str, T]]:
         """The URL of a copy of the database of this key, and a copy of what `fill` gave when it filled that, once.
 
         `fill` gets a URL too, leaves no connection open, and makes no destinations.
+        Its database starts with what `made` gives for `specs` and `before`.
         """
         if key not in self._filled:
-            name = self._new("filled", None)
+            name = self._new("filled", self._template(specs, before, None) if specs or before else None)
             self._filled[key] = name, fill(self._postgres.database_url(name))
         template, given = self._filled[key]
         name = self._new("test", template)

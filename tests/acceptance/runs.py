@@ -14,7 +14,7 @@ import httpx
 from tests.until import until
 
 MAINTENANCE = "maintenance"
-LASTING_DAGS = {"AIRFLOW__DAG_PROCESSOR__MIN_FILE_PROCESS_INTERVAL": "60"}
+LASTING_DAGS = {"AIRFLOW__DAG_PROCESSOR__MIN_FILE_PROCESS_INTERVAL": "600"}
 """For an Airflow whose DAG files nobody changes: read each quarter of a minute, they took a third of what it takes."""
 
 

@@ -15,6 +15,7 @@ import pytest
 from sqlalchemy import select, update
 
 from ratchet import Json, Pipeline, Topic
+from ratchet.dev.stack import Stack
 from ratchet.errors import TransformError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run, SinkVote, SliceWork, Tag
@@ -31,12 +32,14 @@ from ratchet.sinks.types import DELETED, POSITION
 from ratchet.sinks.writer import Into, Writer
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.values.arrow import arrow_schema
+from tests.databases import Databases
 from tests.ledger.staging import Log, a_try, positions, records_of, start, vote_of, write
 
 _LETTER = {"timestamp": None, "key": None, "value": b"?", "headers": None, "error": "no"}
 Row = dict[str, Any]
 Given = list[tuple[int, Row]]
 """(txid, a row with its `_partition` and `_offset`) in txid order."""
+Loaded = tuple[Log, dict[int, list[Row]]]
 
 
 class Case(NamedTuple):
@@ -79,8 +82,11 @@ class Conformance:
         return [spec], self.brings
 
     @pytest.fixture
-    def ledger(self, ledger_url: str) -> Iterator[Ledger]:
-        with Ledger(ledger_url) as opened:
+    def ledger(self, request: pytest.FixtureRequest, postgres: Stack) -> Iterator[Ledger]:
+        """An empty ledger, or the one with three transactions if the test uses `line`."""
+        has_line = "line" in request.fixturenames
+        url = request.getfixturevalue("loaded")[0] if has_line else request.getfixturevalue("ledger_url")
+        with Ledger(url) as opened:
             yield opened
 
     def rows(self, at: Sequence[tuple[int, int]], version: int) -> list[Row]:
@@ -138,13 +144,20 @@ class Conformance:
         assert [fault for check in verify(ledger, spec) for fault in check.faults] == []
 
     @pytest.fixture
-    def line(self, ledger: Ledger, spec: Pipeline) -> tuple[Log, dict[int, list[Row]]]:
-        """Three transactions."""
-        log, given = Log(stable={0: 36, 1: 36}), {}
-        for run in "abc":
-            txid, rows = self.do(ledger, spec, log, run, version=1)
-            given[txid] = rows
-        return log, given
+    def loaded(self, databases: Databases, spec: Pipeline) -> Iterator[tuple[str, Loaded]]:
+        """A copy of a database with three transactions, which are committed once for each class."""
+
+        def load(url: str) -> Loaded:
+            log = Log(stable={0: 36, 1: 36})
+            with Ledger(url) as ledger:
+                return log, dict(self.do(ledger, spec, log, run, version=1) for run in "abc")
+
+        with databases.copied(repr(type(self)), load, [spec], self.brings) as copy:
+            yield copy
+
+    @pytest.fixture
+    def line(self, loaded: tuple[str, Loaded]) -> Loaded:
+        return loaded[1]
 
     def test_it_shows_what_the_votes_name_in_txid_order(self, ledger, spec, line):
         _, given = line
