@@ -79,7 +79,7 @@ release-check: install  ## run or resume all checks for a release, and print the
 	@exec $(PY) -m tests.proof.release $(if $(CHECKS),--checks "$(CHECKS)") $(if $(RETRY),--retry) $(if $(TABLE),--table)
 
 test-platforms: install  ## test cloud logins, stores and clusters on local servers and stand-ins; part of test-all
-	@$(PY) -m tests.constraints tests/platforms -m ""
+	@$(PY) -m tests.constraints tests/platforms $(PARALLEL) -m ""
 
 test-constraints: install  ## run the format and acceptance tests under Airflow's constraints
 	@$(PY) -m tests.constraints $(PARALLEL)
@@ -130,10 +130,10 @@ bench-threads: install  ## measure throughput with threads in place of Airflow, 
 curves: install  ## measure scaling with slices, partitions, sizes and history; CURVES=slices,messages RUNS=3 RECORDS=4000000
 	@$(PY) -m benchmarks.curves $(if $(CURVES),--curves $(CURVES)) $(if $(RUNS),--runs $(RUNS)) $(if $(RECORDS),--records $(RECORDS))
 
-lint: install  ## check style with ruff
+lint: .venv/.installed  ## check style with ruff
 	@.venv/bin/ruff check . && .venv/bin/ruff format --check .
 
-types: install  ## check types with pyright
+types: .venv/.installed  ## check types with pyright
 	@.venv/bin/basedpyright
 
 screenshot: install  ## take the screenshots for the docs from a running demo (needs chromium); PICTURES="pipelines halted letters"

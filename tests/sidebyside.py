@@ -25,6 +25,7 @@ SHARED_SERVERS = (
     "tests/page",
     "tests/adoption",
     "tests/upgrade",
+    *(f"tests/platforms/{name}" for name in ("aws", "clusters", "kafka_logins", "stores")),
 )
 """Packages whose modules share an expensive set-up, and therefore one process. The first match applies."""
 OWN_SERVERS = tuple(f"{ACCEPTANCE}/test_{name}.py" for name in ("bad_rows", "guide", "server", "tutorial"))
