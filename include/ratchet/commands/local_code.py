@@ -32,19 +32,20 @@ def check_not_shadowed(spec: Pipeline) -> None:
 def _imported_files(spec: Pipeline, folders: Sequence[Path]) -> Iterator[tuple[Path, Path]]:
     """Yield the modules of the specs and workers, with their imports and data files, and their paths from sys.path."""
     package = project.spec_package()
-    pending = {*spec.worker_modules, *(name for name in sys.modules if f"{name}.".startswith(f"{package}."))}
-    own, seen = {name.partition(".")[0] for name in pending}, set[str]()
-    while pending := pending - seen:
-        seen.add(name := min(pending))
+    modules = {*spec.worker_modules, *(name for name in sys.modules if f"{name}.".startswith(f"{package}."))}
+    own = {name.partition(".")[0] for name in modules}
+
+    def is_local(name: str) -> bool:
         top = name.partition(".")[0]
-        is_local = any((folder / top).is_dir() or (folder / f"{top}.py").is_file() for folder in folders)
-        if top in code.PROVIDED or not (is_local or top in own) or not (file := code.source_file(name)):
-            continue
-        pending |= code.imports_of(name)
+        has_copy = any((folder / top).is_dir() or (folder / f"{top}.py").is_file() for folder in folders)
+        return top not in code.PROVIDED and (has_copy or top in own)
+
+    for name in sorted(code.follow_imports(modules, is_local)):
+        file = code.source_file(name)
         # A project's `kafka` folder is no copy of the installed library.
-        if name == top and top not in own and project.is_installed(file):
+        if file is None or ("." not in name and name not in own and project.is_installed(file)):
             continue
         base = file.parents[name.count(".") + (file.stem == "__init__")]
-        data = () if file.parent == base else file.parent.rglob("[!.]*")
-        for each in (file, *(path for path in data if path.suffix not in (".py", ".pyc") and path.is_file())):
+        data = () if file.parent == base else project.files_at(file.parent, name, (".py", ".pyc", "__pycache__"))
+        for each in (file, *(path for _, path in data)):
             yield each, each.relative_to(base)

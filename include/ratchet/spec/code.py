@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from hashlib import sha256
 from importlib.machinery import ModuleSpec, PathFinder
@@ -27,7 +27,13 @@ def hash_of(module: str, field: str = "transform") -> str:
 
     What it imports by names that are made when it runs is not found. SpecError where there is no such module.
     """
-    return sha256(b"".join(sorted(_digests(module, field)))).hexdigest()
+    # Nothing is known from one hash to the next: a long-lived process sees what a deploy has changed.
+    top, known = module.partition(".")[0], Found()
+    if _file(module, known) is None:
+        raise SpecError(f"Pipeline.{field}: module {module!r} was not found")
+    names = follow_imports([module], lambda name: name.partition(".")[0] == top, known)
+    sources = (name.encode() + b"\0" + file.read_bytes() for name in names if (file := _file(name, known)))
+    return sha256(b"".join(sorted(sha256(source).digest() for source in sources))).hexdigest()
 
 
 @lru_cache(maxsize=1)
@@ -42,29 +48,35 @@ def exists(module: str) -> bool:
     return _spec(module, {}) is not None
 
 
-def imports_of(module: str) -> set[str]:
+def imports_of(module: str, known: Found | None = None) -> set[str]:
     """The names that a module imports, and its parent packages; nothing is imported."""
     names = set(_with_parents(module))
-    file = _file(module, {})
+    file = _file(module, known or {})
     if file is not None and file.is_file():
         names |= _imports(file.read_bytes(), module if file.stem == "__init__" else module.rpartition(".")[0])
+    return names
+
+
+def follow_imports(modules: Iterable[str], accepts: Callable[[str], bool], known: Found | None = None) -> set[str]:
+    """Return the accepted names among these modules, and among the imports of every accepted one."""
+    pending, names = [*modules], set[str]()
+    while pending:
+        if (name := pending.pop()) not in names and accepts(name):
+            names.add(name)
+            pending += imports_of(name, known)
     return names
 
 
 def local_modules(module: str) -> set[str]:
     """A module and all that it imports, directly or not, from its own package and from code that is not installed."""
     own, known = module.partition(".")[0], Found()
-    pending, names = [module], set[str]()
-    while pending:
-        name = pending.pop()
+
+    def is_local(name: str) -> bool:
         top = name.partition(".")[0]
-        if name in names or top in PROVIDED:
-            continue
-        file = _file(name, known)
-        if file is not None and (top == own or not is_installed(file)):
-            names.add(name)
-            pending += imports_of(name)
-    return names
+        file = None if top in PROVIDED else _file(name, known)
+        return file is not None and (top == own or not is_installed(file))
+
+    return follow_imports([module], is_local, known)
 
 
 def imports_hash(modules: Sequence[str]) -> str:
@@ -113,29 +125,6 @@ def source_hash(module: str) -> str | None:
     """A hash of one module's file; None if it has none."""
     file = _file(module, {})
     return sha256(file.read_bytes()).hexdigest() if file and file.is_file() else None
-
-
-def _digests(module: str, field: str) -> Iterator[bytes]:
-    top = module.partition(".")[0]
-    seen: set[str] = set()
-    # Nothing is known from one hash to the next: a long-lived process sees what a deploy has changed.
-    known: Found = {}
-    files = {name: _file(name, known) for name in _with_parents(module)}
-    if files[module] is None:
-        raise SpecError(f"Pipeline.{field}: module {module!r} was not found")
-    while files:
-        name, file = files.popitem()
-        seen.add(name)
-        # `from jobs.rules import RATES` may name a module as well as what is in one.
-        if file is None:
-            continue
-        source = file.read_bytes()
-        yield sha256(name.encode() + b"\0" + source).digest()
-        package = name if file.stem == "__init__" else name.rpartition(".")[0]
-        for imported in _imports(source, package):
-            for found in _with_parents(imported):
-                if found not in seen and found.partition(".")[0] == top:
-                    files[found] = _file(found, known)
 
 
 def _file(module: str, known: Found) -> Path | None:

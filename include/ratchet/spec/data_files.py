@@ -13,6 +13,8 @@ from functools import lru_cache
 from hashlib import file_digest, sha256
 from pathlib import Path
 
+from ratchet.spec.project import files_at
+
 CREDENTIAL_SUFFIXES = (".key", ".keytab", ".p12", ".pfx", ".jks", ".keystore")
 _NEVER_DATA = (".py", ".pyc", "__pycache__", ".pyi", ".so", ".log", ".pem", ".crt", *CREDENTIAL_SUFFIXES)
 _INCIDENTAL = re.compile(
@@ -36,19 +38,14 @@ class _Clues:
     locates_package: bool
 
 
-def is_shipped(name: str) -> bool:
-    """Return whether a file or folder of a package is sent to Spark. Hidden files, such as .env, are not."""
-    return not name.startswith(".") and name != "node_modules"
-
-
 def hash_of(folders: Sequence[Path], sources: Collection[bytes], importers: Collection[bytes]) -> str:
     """Hash the data files in packages' folders that their modules' `sources`, or those of `importers`, can read."""
     clues = [*map(_clues, (*sources, *importers))]
     names = frozenset(name for each in clues for name in each.names)
     locates_package = any(each.locates_package for each in clues)
-    files: dict[str, str] = {}
+    files: dict[str, Path] = {}
     if locates_package or any(map(_FILE_NAME.fullmatch, names)):
-        files.update(each for folder in folders for each in _files(folder.name, str(folder)))
+        files.update(each for folder in folders for each in files_at(folder, folder.name, _NEVER_DATA))
     used = {name for name in files if os.path.basename(name) in names}
     if locates_package:
         candidates = {name for name in files if not _INCIDENTAL.fullmatch(os.path.basename(name))}
@@ -103,37 +100,25 @@ def _last_part(path: str) -> str:
     return next((part for part in reversed(path.split("/")) if _PLACEHOLDER.sub("", part).strip("*")), "")
 
 
-def _files(name: str, folder: str) -> Iterator[tuple[str, str]]:
-    """Yield the name on the import path, and the path, of each data file below a folder."""
-    with suppress(OSError), os.scandir(folder) as entries:
-        for entry in entries:
-            if not entry.name.endswith(_NEVER_DATA) and is_shipped(entry.name):
-                # `DirEntry.is_dir` saves a system call, but raises an error for a circular link.
-                if entry.is_dir(follow_symlinks=False) or os.path.isdir(entry.path):
-                    yield from _files(f"{name}/{entry.name}", entry.path)
-                elif os.path.isfile(entry.path):
-                    yield f"{name}/{entry.name}", entry.path
-
-
-def _small_content(path: str) -> bytes:
+def _small_content(path: Path) -> bytes:
     with suppress(OSError):
-        if os.path.getsize(path) <= _SMALL_BYTES:
-            return Path(path).read_bytes()
+        if path.stat().st_size <= _SMALL_BYTES:
+            return path.read_bytes()
     return b""
 
 
-def _digest(path: str) -> bytes | None:
+def _digest(path: Path) -> bytes | None:
     """Hash a file, or return None if it is unreadable. A large one is read again only after a change."""
     try:
-        stat = os.stat(path)
+        stat = path.stat()
         if stat.st_size <= _SMALL_BYTES:
-            return sha256(Path(path).read_bytes()).digest()
+            return sha256(path.read_bytes()).digest()
         return _large_digest(path, (stat.st_ino, stat.st_size, stat.st_ctime_ns))
     except OSError:
         return None
 
 
 @lru_cache(maxsize=1024)
-def _large_digest(path: str, _version: tuple[int, ...]) -> bytes:
-    with open(path, "rb") as file:
+def _large_digest(path: Path, _version: tuple[int, ...]) -> bytes:
+    with path.open("rb") as file:
         return file_digest(file, "sha256").digest()

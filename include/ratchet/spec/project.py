@@ -6,6 +6,8 @@ import configparser
 import os
 import re
 import sys
+from collections.abc import Iterator
+from contextlib import nullcontext, suppress
 from importlib.machinery import PathFinder
 from importlib.util import find_spec
 from pathlib import Path
@@ -94,6 +96,21 @@ def folders_of(package: str) -> list[Path]:
     except (ImportError, ValueError):
         return []
     return [Path(folder) for folder in (spec and spec.submodule_search_locations) or ()]
+
+
+def files_at(path: Path, name: str, excluded: tuple[str, ...], *, strict: bool = False) -> Iterator[tuple[str, Path]]:
+    """Yield the files of a package or module, each with its name on the import path. Links are followed.
+
+    Hidden entries such as .env, `node_modules`, and entries with an `excluded` suffix are left out.
+    An inaccessible entry raises OSError if `strict`, and is left out otherwise.
+    """
+    with nullcontext() if strict else suppress(OSError):
+        if path.is_file():
+            yield name, path
+        elif path.is_dir():
+            for child in os.listdir(path):
+                if not (child.startswith(".") or child == "node_modules" or child.endswith(excluded)):
+                    yield from files_at(path / child, f"{name}/{child}", excluded, strict=strict)
 
 
 def is_installed(path: Path) -> bool:

@@ -173,8 +173,8 @@ PLANTS = [
     plant(
         "what a transform's module imports is no part of its version",
         "spec/code.py",
-        'if found not in seen and found.partition(".")[0] == top:',
-        "if found == module and found not in seen:",
+        'lambda name: name.partition(".")[0] == top',
+        "lambda name: name == module",
         layers=SPARK,
     ),
     plant(

@@ -12,11 +12,12 @@ from ratchet import Append, Json, Pipeline, Topic
 from ratchet.commands.local_code import check_not_shadowed
 from ratchet.errors import SettingsError
 
+UNUSED = ("levies/unused.py", "levies/__pycache__/fee.nbi", "levies/.ipynb_checkpoints/rates.csv")
 FILES = {
+    **dict.fromkeys(UNUSED, ""),
     "levies/__init__.py": "",
     "levies/fee.py": "import sqlalchemy\nfrom tariffs import rates\n",
     "levies/data/rates.csv": "",
-    "levies/unused.py": "",
     "tariffs/__init__.py": "",
     "tariffs/rates.py": "",
     "lone_fee.py": "",
@@ -49,7 +50,7 @@ def write(folder, files):
 def test_only_a_different_copy_is_refused(tmp_path, monkeypatch, deployed, folder, start, edited, module):
     branch = tmp_path / "branch"
     write(tmp_path / deployed, FILES)
-    write(branch / folder, FILES | {"levies/unused.py": "# edited"})
+    write(branch / folder, FILES | dict.fromkeys(UNUSED, "# edited"))
     write(branch, {".git": "", "plugins/sqlalchemy/__init__.py": ""})
     monkeypatch.chdir(branch / start)
     monkeypatch.syspath_prepend(tmp_path / deployed)

@@ -26,7 +26,6 @@ from ratchet.extras import DISTRIBUTION, extras_of
 from ratchet.source import cloud_tokens
 from ratchet.spark.version_check import IN_ARCHIVE
 from ratchet.spec import code, project
-from ratchet.spec.data_files import is_shipped
 from ratchet.spec.loading import modules
 from ratchet.spec.pipeline import Pipeline
 
@@ -213,18 +212,8 @@ def distribution_files(distributions: dict[str, metadata.Distribution]) -> Itera
                     yield cache_from_source(str(file)), Path(cache_from_source(str(file.locate())))
 
 
-def package_files(packages: Iterable[str]) -> Iterator[tuple[str, Path]]:
+def package_files(packages: Iterable[str], excluded: tuple[str, ...] = ()) -> Iterator[tuple[str, Path]]:
     """Yield the files of top-level packages and modules, each with its name on the import path."""
     for package in packages:
         for path in paths_of(package):
-            yield from _tree(package if path.is_dir() else path.name, path)
-
-
-def _tree(name: str, path: Path) -> Iterator[tuple[str, Path]]:
-    """Yield the files below a path, following links."""
-    if not path.is_dir():
-        yield name, path
-        return
-    for child in path.iterdir():
-        if is_shipped(child.name):
-            yield from _tree(f"{name}/{child.name}", child)
+            yield from project.files_at(path, package if path.is_dir() else path.name, excluded, strict=True)

@@ -82,8 +82,8 @@ def _read(top: str, modules: set[str]) -> Package:
     sizes: dict[str, int] = {}
     is_listed = False
     with suppress(OSError):
-        listing = (each for each in archive.package_files([top]) if each[1].parent.name != "__pycache__")
-        sizes.update((name, file.stat().st_size) for name, file in islice(listing, MAX_FILES) if file.is_file())
+        listing = archive.package_files([top], excluded=("__pycache__",))
+        sizes.update((name, file.stat().st_size) for name, file in islice(listing, MAX_FILES))
         is_listed = next(listing, None) is None
     files: dict[str, bytes] = {}
     unsent: dict[str, bytes | None] = {}

@@ -91,9 +91,8 @@ class Environment:
             raise OtherCode("The project or a package changed while it was being packed for Spark. Run the job again.")
         unfinished.replace(target)
 
-    def _project_files(self) -> list[tuple[str, Path]]:
-        files = archive.package_files(self._packages)
-        return [(name, file) for name, file in files if file.parent.name != "__pycache__" and file.is_file()]
+    def _project_files(self) -> Iterator[tuple[str, Path]]:
+        return archive.package_files(self._packages, excluded=("__pycache__",))
 
     def _project_name(self) -> str:
         return "project-" + _hash(sorted(f"{name} {_file_hash(file)}" for name, file in self._project_files()))
