@@ -44,16 +44,12 @@ def rows_of(content: Content, config: FilesConfig, where: str) -> Generator[tupl
     file_format, partition_by = config.format, config.partition_by
     columns = stored_columns(content.fields, partition_by)
     with closing(
-        _arrow(content, partition_by, where) if file_format == "parquet" else _lines(content, config, where)
+        arrow_rows(content, content.columns, where) if file_format == "parquet" else _lines(content, config, where)
     ) as batches:
         for batch in batches:
             for directory, part in split_by_partition(batch, levels_of(partition_by), where):
                 names = [column.name for column in columns] if file_format == "parquet" else [LINE]
                 yield directory, part.select(names)
-
-
-def _arrow(content: Content, partition_by: Sequence[str], where: str) -> Generator[pa.RecordBatch]:
-    return arrow_rows(content, content.columns, where)
 
 
 def _lines(content: Content, config: FilesConfig, where: str) -> Generator[pa.RecordBatch]:

@@ -127,10 +127,10 @@ def _between(pipeline: Param, first: Param, last: Param, *, condition: ColumnEle
     return select(_c.txid).where(_c.pipeline == pipeline, _c.txid.between(first, last), condition)
 
 
-def count(conn: Connection, pipeline: str, txid: int, *, unreplayed_only: bool = False) -> int:
+def count(conn: Connection, pipeline: str, txid: int) -> int:
     """Count a transaction's erased records."""
     query = select(func.sum(_c.records)).where(_c.pipeline == pipeline, _c.txid == txid)
-    return int(conn.scalar(query.where(_IS_UNREPLAYED) if unreplayed_only else query) or 0)
+    return int(conn.scalar(query) or 0)
 
 
 def offsets_in(conn: Connection, pipeline: str, source: int, partition: int, wanted: range) -> set[int]:

@@ -12,12 +12,13 @@ from ratchet.errors import IllegalMove, NotRevisable
 from ratchet.ledger import history, schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import is_selected
-from ratchet.ledger.rows import Line, Transaction
+from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.times.time_range import Period
-from ratchet.ledger.transactions import is_in, lock_pipeline, move, read_line
+from ratchet.ledger.transactions import is_in, move, read_line
 from ratchet.ledger.work import counted
+from ratchet.operate.decisions import lock
 from ratchet.operate.snapshot.given_up import DISMISS, is_dismissed, is_given_up
 from ratchet.operate.snapshot.staleness import running_now
 from ratchet.operate.snapshot.versions import batches, summaries
@@ -180,7 +181,7 @@ def queue_each(
     retained = offsets(line) if offsets and line else None
     for part in parts:
         with ledger.begin(dry_run=dry_run) as conn:
-            eligibility = Eligibility(conn, spec, _lock(conn, spec), lambda _: retained, selected)
+            eligibility = Eligibility(conn, spec, lock(conn, spec), lambda _: retained, selected)
             eligibility.check_range(selected[0], selected[-1])
             wanted, refused = _revisable(eligibility, part, voided=voided)
             needed = _still_stale(conn, spec, wanted) if stale else wanted
@@ -210,7 +211,7 @@ def cancel_range(
 ) -> Asked:
     """Cancel the queued revisions of transactions `first` to `last`, and dismiss those that were given up."""
     with ledger.begin() as conn:
-        _lock(conn, spec)
+        lock(conn, spec)
         txids = [txid for txid in cancellable(conn, spec.name) if first <= txid <= last]
     result = cancel_each(ledger, spec, txids, reason, who, dry_run=dry_run)
     if not result.txids and not result.dismissed:
@@ -240,7 +241,7 @@ def cancel_each(
         waiting = replays.waiting(conn, spec.name)
     for part in batches(txids, STEP):
         with ledger.begin(dry_run=dry_run) as conn:
-            _lock(conn, spec)
+            lock(conn, spec)
             for txid in part:
                 cancelled += replays.cancel_queued(conn, spec.name, txid, txid, who, reason)
             left_over = select(transactions).where(c.pipeline == spec.name, is_selected(c.txid, part), _is_left_over())
@@ -293,10 +294,3 @@ def _revisable(
 def _still_stale(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> list[int]:
     running = running_now(conn, spec, txids)
     return [txid for txid, each in summaries(conn, spec, txids).items() if each.stale and txid not in running]
-
-
-def _lock(conn: Connection, spec: Pipeline) -> Line:
-    line = lock_pipeline(conn, spec.name)
-    if line is None:
-        raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
-    return line

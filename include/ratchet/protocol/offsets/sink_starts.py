@@ -72,11 +72,6 @@ def register(conn: Connection, spec: Pipeline, created: Collection[str]) -> list
     return [f"{spec.name}: {notice}" for notice in notices]
 
 
-def first_txids(conn: Connection, spec: Pipeline) -> dict[str, int]:
-    """Return the first txid that can have records for each sink with its own start."""
-    return {name: start.first_txid for name, start in route_rules.own_starts(conn, spec).items()}
-
-
 def for_transaction(conn: Connection, spec: Pipeline, txid: int) -> SinkOffsets:
     """Return the first offsets of the sinks that skip some of a transaction's records."""
     if not (starts := route_rules.own_starts(conn, spec)):

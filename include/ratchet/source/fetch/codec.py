@@ -46,9 +46,9 @@ class TooLarge(Undecodable):
 class Scratch:
     """A buffer of consecutive decompressed batches, each of at most `limit` bytes."""
 
-    def __init__(self, size: int = _INITIAL_BYTES, limit: int | None = None):
+    def __init__(self, limit: int | None = None):
         self._limit = limit
-        self._buffer: Octets = np.empty(size, np.uint8)
+        self._buffer: Octets = np.empty(_INITIAL_BYTES, np.uint8)
         self.used = 0
 
     @property
