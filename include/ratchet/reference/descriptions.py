@@ -218,3 +218,9 @@ FIELDS: Mapping[type, Mapping[str, str]] = {
     },
 }
 """Spec fields, under the class that defines them."""
+
+SEE_ALSO: Mapping[str, str] = dict.fromkeys(
+    ("keep", "keep_records", "keep_deltas", "keep_history"),
+    " See the [comparison of the keep options](../operations/retention.md#compare-the-keep-options).",
+)
+"""A sentence that ends the description of every field with this name."""

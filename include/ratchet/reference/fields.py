@@ -42,7 +42,7 @@ from ratchet import (
     Upsert,
 )
 from ratchet.ledger.work import counted
-from ratchet.reference.descriptions import CLASSES, FIELDS
+from ratchet.reference.descriptions import CLASSES, FIELDS, SEE_ALSO
 from ratchet.reference.prose import row, sentences, table
 from ratchet.spec.dag import DagArguments, TaskArguments
 from ratchet.spec.declaration import Declaration
@@ -175,7 +175,8 @@ def _fields(kind: type[Declaration], names: Iterable[str]) -> Iterator[str]:
     yield from table("Field", "Type", "Default", "Description")
     for name in names:
         field = kind.model_fields[name]
-        yield row(f"`{field.alias or name}`", _type_of(field), _default(field), descriptions[name])
+        description = descriptions[name] + SEE_ALSO.get(name, "")
+        yield row(f"`{field.alias or name}`", _type_of(field), _default(field), description)
 
 
 def _passed(kind: type[BaseModel]) -> Iterator[str]:
