@@ -1,41 +1,32 @@
-"""What becomes of a flight."""
+"""Turns flight records into the rows of three sinks, and invalid records into dead letters."""
 
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
-try:
-    # The demo adds this module after the first load, and then backfills March.
-    from jobs.flights_correction import delay  # pyright: ignore[reportMissingImports]: generated
-except ModuleNotFoundError:
-
-    def delay(minutes: Column) -> Column:
-        """Wrong on purpose: the negative minutes of early departures cancel real delays in the totals."""
-        return minutes
+REQUIRED = ("time_hour", "minute", "carrier", "flight", "origin", "dest")
 
 
 def transform(flights: DataFrame) -> dict[str, DataFrame]:
-    """Flights in three views; what cannot be a flight goes to the dead letters with its reason."""
-    seen = flights.withColumns(
+    """Return the rows for each sink, which takes the columns that the spec declares for it."""
+    rows = flights.withColumns(
         {
             "scheduled": F.col("time_hour") + F.make_dt_interval(mins=F.col("minute")),
-            "delay": delay(F.col("dep_delay")),
-            "error": _fault(),
+            # An early departure does not make up for a late one. A canceled flight has a null delay.
+            "delay": F.when(F.col("dep_delay") < 0, 0).otherwise(F.col("dep_delay")),
+            "error": _error(),
         }
     )
-    good = seen.where(F.col("error").isNull())
+    valid = rows.where(F.col("error").isNull())
     return {
-        "flights": good,
-        "delay_by_carrier_month": good.where(F.col("delay").isNotNull()),
-        "last_flight": good.where(F.col("tailnum").isNotNull()),
-        "dead_letters": seen.where(F.col("error").isNotNull()),
+        "flights": valid,
+        "delay_by_carrier_month": valid.where(F.col("delay").isNotNull()),
+        "last_flight": valid.where(F.col("tailnum").isNotNull()),
+        "dead_letters": rows.where(F.col("error").isNotNull()),
     }
 
 
-def _fault():
-    """Why this record is no flight, or null."""
-    needed = ("time_hour", "minute", "carrier", "flight", "origin", "dest")
-    missing = F.lit(None).cast("string")
-    for name in reversed(needed):
-        missing = F.when(F.col(name).isNull(), F.lit(f"a flight without {name}")).otherwise(missing)
-    itself = F.format_string("a flight from %s to itself", F.col("origin"))
-    return F.coalesce(missing, F.when(F.col("origin") == F.col("dest"), itself))
+def _error() -> Column:
+    """Return the first reason why a record is invalid, or null."""
+    missing = [F.when(F.col(name).isNull(), f"a flight without {name}") for name in REQUIRED]
+    to_itself = F.when(F.col("origin") == F.col("dest"), F.format_string("a flight from %s to itself", "origin"))
+    return F.coalesce(*missing, to_itself)

@@ -39,9 +39,7 @@ class Followed:
 def followed(home: Path, servers: Path) -> Iterator[Followed]:
     """A checkout of its own after `ratchet stack up` and `ratchet stack env`."""
     for package in ("include/pipelines", "jobs"):
-        shutil.copytree(
-            CHECKOUT / package, home / package, ignore=shutil.ignore_patterns("__pycache__", "*_correction.py")
-        )
+        shutil.copytree(CHECKOUT / package, home / package, ignore=shutil.ignore_patterns("__pycache__"))
     for name in (".venv", ".jars"):
         (home / name).symlink_to(CHECKOUT / name)
     path = os.pathsep.join([str(home / "include"), str(home)])

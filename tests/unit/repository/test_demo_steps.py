@@ -10,9 +10,10 @@ import pytest
 
 from ratchet.dev.demo import project, proof
 from ratchet.dev.demo.content import Content
-from ratchet.dev.demo.correction import Correction
+from ratchet.dev.demo.correction import Correction, server_variables
 from ratchet.dev.demo.kill import kill_descendant
 from ratchet.dev.stack import CHECKOUT
+from ratchet.spec import code
 from ratchet.spec.loading import load_pipeline
 
 
@@ -57,23 +58,63 @@ def importable_project(tmp_path, monkeypatch):
         del sys.modules[name]
 
 
-@pytest.mark.usefixtures("importable_project")
-def test_correction_lasts_as_long_as_the_data(tmp_path):
-    spec = load_pipeline("flights").model_copy(update={"transform": "ratchet_jobs.flights:transform"})
-    correction, original = Correction(None, spec, tmp_path), spec.transform_hash
-    assert correction.is_possible
+@pytest.fixture
+def spec(importable_project):
+    return load_pipeline("flights").model_copy(update={"transform": "ratchet_jobs.flights:transform"})
 
-    totals = tmp_path / "totals_before_correction.json"
-    totals.write_text("[[3, 17]]")
-    assert correction.deploy() == {3: 17}
-    assert spec.transform_hash != original
 
-    totals.unlink()
+@pytest.fixture
+def seen_by_servers(tmp_path):
+    """Return a function that returns the text of a job, as a server of the demo would import it."""
+
+    def read(name):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.syspath_prepend(server_variables(tmp_path / "state")["PYTHONPATH"])
+            return code.source_file(f"ratchet_jobs.{name}").read_text()
+
+    server_variables(tmp_path / "state")
+    return read
+
+
+def test_bug_exists_only_in_the_state_directory(tmp_path, spec, seen_by_servers):
+    def project_files():
+        return {file: file.read_bytes() for file in (tmp_path / "dags").rglob("*.py")}
+
+    original, job = project_files(), (CHECKOUT / "jobs/flights.py").read_text()
+    correction = Correction(None, spec, tmp_path / "state")
     correction.sync_code()
-    assert spec.transform_hash == original
+    assert '"delay": F.col("dep_delay"),' in seen_by_servers("flights")
+    assert project_files() == original
 
-    (tmp_path / "dags/ratchet_jobs/flights.py").write_text("def transform(flights): ...")
-    assert not Correction(None, spec, tmp_path).is_possible
+    (tmp_path / "state/totals_before_correction.json").write_text("[[3, 17]]")
+    assert correction.deploy() == {3: 17}
+    assert seen_by_servers("flights") == job
+    Correction(None, spec, tmp_path / "state").sync_code()
+    assert seen_by_servers("flights") == job
+    assert project_files() == original
+
+
+def test_servers_see_jobs_that_change_during_the_load(tmp_path, spec, seen_by_servers):
+    correction = Correction(None, spec, tmp_path / "state")
+    for name, edit in (("flights", "# A\n"), ("payments", "# B\n"), ("payments", "# C\n"), ("flights", "# D\n")):
+        with (tmp_path / f"dags/ratchet_jobs/{name}.py").open("a") as file:
+            file.write(edit)
+        correction.sync_code()
+        assert seen_by_servers(name).endswith(edit)
+
+
+@pytest.mark.parametrize("edited", ["job", "schedule"])
+def test_no_bug_without_a_backfill(tmp_path, spec, seen_by_servers, edited):
+    job = tmp_path / "dags/ratchet_jobs/flights.py"
+    Correction(None, spec, tmp_path / "state").sync_code()
+    if edited == "job":
+        job.write_text("def transform(flights): ...")
+    else:
+        spec = spec.model_copy(update={"schedule": "@daily"})
+    correction = Correction(None, spec, tmp_path / "state")
+    correction.sync_code()
+    assert not correction.is_possible
+    assert seen_by_servers("flights") == job.read_text()
 
 
 @pytest.mark.parametrize("release", ["837a62c5", "5430132e", "89869697", "d0215de2"])
@@ -89,3 +130,15 @@ def test_only_unedited_files_are_upgraded(tmp_path, release, edit):
         file.write_text(old)
     project.create(tmp_path)
     assert {file: file.read_text() for file in expected} == expected
+
+
+def test_job_that_imported_its_correction_is_upgraded(tmp_path):
+    project.create(tmp_path)
+    job, name = (
+        tmp_path / "dags/ratchet_jobs/flights.py",
+        "include/ratchet/dev/demo/templates/flights_transform.template",
+    )
+    job.write_bytes(subprocess.check_output(["git", "show", f"d013d940:{name}"], cwd=CHECKOUT))
+    job.with_name("flights_correction.py").touch()
+    project.create(tmp_path)
+    assert job.read_text() == (CHECKOUT / "jobs/flights.py").read_text()

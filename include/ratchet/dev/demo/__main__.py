@@ -21,7 +21,7 @@ from rich.console import Console
 from ratchet.dev.demo import content, project, report, watch
 from ratchet.dev.demo.airflow_api import PATIENCE_SECONDS, Dag, wait_for
 from ratchet.dev.demo.content import Content
-from ratchet.dev.demo.correction import MONTH, Correction, txids_of
+from ratchet.dev.demo.correction import MONTH, Correction, server_variables, txids_of
 from ratchet.dev.demo.kill import Kill, TaskKiller
 from ratchet.dev.demo.proof import Check, monthly_delays, prove, prove_transaction
 from ratchet.dev.demo.publisher import make_topic, publish
@@ -125,6 +125,7 @@ class Demo:
             for future in publishing:
                 if future.done():
                     future.result()
+            self._correction.sync_code()
             now = watch.progress(self.ledger, self.specs)
             bars.show(published=sum(counts.values()), processed=now.processed, committed=now.committed)
             if kill := killer.poll():
@@ -179,7 +180,7 @@ class Demo:
             return True
         self._say("\nThe transform has a bug: early departures count as negative delays, so the totals are too low.")
         earlier, before = correction.corrected_txids(), correction.deploy()
-        self._say(f"The correction counts them as 0 minutes: {correction.file}")
+        self._say(f"Airflow now runs the correct job, which counts them as 0 minutes: {correction.file}")
         txids = set(self._txids[flights.records["month"] == MONTH.month].tolist())
         if txids <= earlier:
             self._say(f"An earlier start of the demo backfilled {MONTH:%B}.")
@@ -240,7 +241,7 @@ def main() -> int:
 
         with Stack(
             DEMO,
-            env=BUSY_MACHINE,
+            env=BUSY_MACHINE | server_variables(DEMO),
             say=say,
             progress=say,
             before_airflow=prepare,

@@ -1,12 +1,14 @@
-"""Deploys the demo's code correction, and finds the records that it applies to.
+"""Gives the flights job a bug for the first load, corrects it, and finds the records that the correction applies to.
 
-The correction is a new module that the transform imports if it exists, so no tracked file of a checkout changes.
+The project's job is correct and is never changed. A copy of its package in the state directory has the bug, and comes
+first on the servers' import path. The correction deletes that copy.
 """
 
 from __future__ import annotations
 
-import importlib
 import json
+import os
+import shutil
 from datetime import datetime
 from pathlib import Path
 from zoneinfo import ZoneInfo
@@ -14,7 +16,7 @@ from zoneinfo import ZoneInfo
 import pandas as pd
 from sqlalchemy import func, select
 
-from ratchet.dev.demo.project import TEMPLATES, replace_file
+from ratchet.dev.demo.project import replace_file
 from ratchet.dev.demo.proof import visible_rows
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import ranges, transactions
@@ -23,7 +25,15 @@ from ratchet.spec import code
 from ratchet.spec.pipeline import Pipeline
 
 MONTH = datetime(2013, 3, 1, tzinfo=ZoneInfo("America/New_York"))
-MODULE = "flights_correction"
+_RULE = 'F.when(F.col("dep_delay") < 0, 0).otherwise(F.col("dep_delay")),'
+_BUG = 'F.col("dep_delay"),  # The demo\'s bug: early departures are negative.'
+
+
+def server_variables(home: Path) -> dict[str, str]:
+    """Return the environment in which servers import the job with the bug, for as long as it exists."""
+    # Python ignores a folder that was missing when it first searched it.
+    (home / "code").mkdir(parents=True, exist_ok=True)
+    return {"PYTHONPATH": str(home / "code")}
 
 
 class Correction:
@@ -31,23 +41,29 @@ class Correction:
 
     def __init__(self, ledger: Ledger, spec: Pipeline, home: Path):
         self._ledger, self._spec, self._before = ledger, spec, home / "totals_before_correction.json"
-        sources = (code.source_file(name) for name in spec.transform_modules if code.mentions(name, MODULE))
-        self.file = next((source.with_name(f"{MODULE}.py") for source in sources if source), None)
-        """None if the user's version of the transform does not import the correction."""
+        self._code = home / "code"
+        sources = filter(None, map(code.source_file, spec.transform_modules))
+        self.file = next((source for source in sources if _RULE in source.read_text()), None)
+        """The correct job, or None if the user's version computes the delay in another way."""
 
     @property
     def is_possible(self) -> bool:
         return self.file is not None and (self._spec.schedule, self._spec.timezone) == ("@monthly", str(MONTH.tzinfo))
 
     def sync_code(self) -> None:
-        """Make the code match the data. The module outlives `ratchet stack clean`, but a new load must not use it."""
-        if self.file is None:
+        """Bring the copy with the bug up to date with the project, or delete it once the correction is deployed."""
+        if self.file is None or not self.is_possible or self._before.exists():
+            for package in self._code.glob("*"):
+                shutil.rmtree(package)
             return
-        if not self._before.exists():
-            self.file.unlink(missing_ok=True)
-        elif not self.file.exists():
-            replace_file(self.file, (TEMPLATES / f"{MODULE}.template").read_text())
-        importlib.invalidate_caches()
+        job = self._code / self.file.parent.name / self.file.name
+        job.parent.mkdir(exist_ok=True)
+        text = self.file.read_text().replace(_RULE, _BUG)
+        if not job.exists() or job.read_text() != text:
+            replace_file(job, text)
+        # The copy hides the whole package, which may have the user's own jobs.
+        for name in {*os.listdir(self.file.parent)} - {*os.listdir(job.parent), "__pycache__"}:
+            job.with_name(name).symlink_to(self.file.with_name(name))
 
     def deploy(self) -> dict[int, int]:
         """Deploy the correction, and return the totals from before it was first deployed."""
@@ -65,16 +81,18 @@ class Correction:
 
     def corrected_txids(self) -> set[int]:
         """Return the transactions whose result is from the corrected code, including the user's own Backfills."""
-        if not self._before.exists():
-            return set()
         t = transactions.c
-        query = select(t.txid, t.code_hash).where(
+        query = select(t.txid, t.revision, t.code_hash).where(
             t.pipeline == self._spec.name, t.state == State.COMMITTED, t.releases.is_(None)
         )
         with self._ledger.begin() as conn:
-            latest = {row.txid: row.code_hash for row in conn.execute(query.order_by(t.revision))}
-        deployed = self._spec.code_hash
-        return {txid for txid, code_hash in latest.items() if code_hash == deployed}
+            rows = conn.execute(query.order_by(t.revision)).all()
+        correct = {self._spec.code_hash} if self.file else set[str]()
+        if self._before.exists():
+            # An earlier version of the demo deployed its correction with another code hash.
+            correct |= {row.code_hash for row in rows} - {row.code_hash for row in rows if row.revision == 0}
+        latest = {row.txid: row.code_hash for row in rows}
+        return {txid for txid, code_hash in latest.items() if code_hash in correct}
 
 
 def txids_of(ledger: Ledger, pipeline: str, records: pd.DataFrame) -> pd.Series:

@@ -6,12 +6,13 @@ from hashlib import sha256
 from pathlib import Path
 
 from ratchet.errors import StackError
-from ratchet.operate.project.layout import DAG_FILE, Layout
+from ratchet.operate.project.layout import DAG_FILE, TRANSFORMS, Layout
 from ratchet.operate.project.scaffold import write
 
 TEMPLATES = Path(__file__).with_name("templates")
-_OUTDATED = ("3b91db3848ab", "4b94f6dbdf66", "ae29b1e4fd2d", "c38666325609", "e0688c5d91d0")
-"""SHA-256 prefixes of the flights templates of earlier releases, which cannot run the Backfill."""
+"""Symbolic links to the checkout's specs and job. A wheel has copies in their place."""
+_OUTDATED = ("3b91db3848ab", "4b94f6dbdf66", "929e465a3228", "ae29b1e4fd2d", "c38666325609", "e0688c5d91d0")
+"""SHA-256 prefixes of the flights templates of earlier releases, with which the demo cannot run its correction."""
 
 
 def create(directory: Path) -> None:
@@ -29,16 +30,18 @@ def create(directory: Path) -> None:
     }
     for path, name in templates.items():
         if path.exists() and sha256(path.read_bytes()).hexdigest().startswith(_OUTDATED):
-            replace_file(path, (TEMPLATES / f"{name}.template").read_text())
+            replace_file(path, _source(name))
     if all(path.exists() for path in templates):
         return
     generated = (DAG_FILE, "__init__.py", "flights_correction.py")
     if any(path not in templates and path.name not in generated for path in dags.rglob("*.py")):
         raise StackError(f"{dags} belongs to another project. Run the demo in an empty directory.")
-    files = {
-        path: (TEMPLATES / f"{name}.template").read_text() for path, name in templates.items() if not path.exists()
-    }
+    files = {path: _source(name) for path, name in templates.items() if not path.exists()}
     write(layout.missing_files(with_transforms=True) | files)
+
+
+def _source(name: str) -> str:
+    return (TEMPLATES / f"{name}.template").read_text().replace('"jobs.', f'"{TRANSFORMS}.')
 
 
 def replace_file(path: Path, text: str) -> None:
