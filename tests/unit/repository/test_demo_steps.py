@@ -101,6 +101,7 @@ def test_servers_see_jobs_that_change_during_the_load(tmp_path, spec, seen_by_se
             file.write(edit)
         correction.sync_code()
         assert seen_by_servers(name).endswith(edit)
+        assert "The demo's bug" in seen_by_servers("flights")
 
 
 @pytest.mark.parametrize("edited", ["job", "schedule"])
