@@ -1,5 +1,6 @@
 """A client of the broker, and topics of a test's own."""
 
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 from uuid import uuid4
@@ -8,8 +9,10 @@ import pytest
 
 from ratchet.dev.stack import Stack
 from ratchet.dev.stack.kafka import Security
+from ratchet.dev.stack.ports import HOST
 from ratchet.ledger.connection import Ledger
 from ratchet.source.kafka import Kafka
+from tests.ledger.destinations.unsupported import pytest_pycollect_makeitem  # noqa: F401
 
 from .driven import send
 from .exported import Line
@@ -29,6 +32,15 @@ def with_ledger(request: pytest.FixtureRequest) -> bool:
 def client(kafka_properties):
     with Kafka(kafka_properties) as client:
         yield client
+
+
+@pytest.fixture
+def unreachable(monkeypatch) -> Iterator[dict[str, str]]:
+    """The properties of a broker that refuses connections. New clients give up after half a second."""
+    monkeypatch.setattr("ratchet.source.client.TIMEOUT_MS", 500)
+    with socket.socket() as reserved:
+        reserved.bind((HOST, 0))
+        yield {"bootstrap.servers": f"{HOST}:{reserved.getsockname()[1]}"}
 
 
 @pytest.fixture

@@ -31,6 +31,8 @@ def rows_of(properties: dict[str, str], topic: str, value_of: Callable[[bytes], 
 
 @pytest.mark.all
 class TestKafkaTopic(Conformance):
+    unsupported = {"inspectable", "revisable"}
+
     @pytest.fixture
     def case(self, kafka_properties, make_topic) -> Case:
         topic = make_topic(3)
@@ -44,6 +46,8 @@ class TestKafkaTopic(Conformance):
 
 @pytest.mark.all
 class TestAvroTopic(Conformance):
+    unsupported = {"into", "inspectable", "revisable"}
+
     @pytest.fixture
     def case(self, kafka_properties, make_topic) -> Iterator[Case]:
         topic = make_topic(3)

@@ -10,6 +10,7 @@ import redis
 from ratchet.dev.stack.ports import HOST
 from ratchet.dev.stack.server import Server
 from ratchet.testing import Endpoint, Sandbox
+from tests.ledger.destinations.unsupported import pytest_pycollect_makeitem  # noqa: F401
 from tests.mariadb import PASSWORD, MariaDB
 from tests.until import until
 

@@ -40,12 +40,16 @@ def raising(error):
 
 @pytest.mark.all
 class TestCustom(DeliveryRules):
+    unsupported = {"into", "inspectable"}
+
     @pytest.fixture
     def case(self, tmp_path):
         return Case(Recording.at(tmp_path), "", lambda _: delivered(tmp_path))
 
 
 class TestTwoPhase(DeliveryRules):
+    unsupported = {"inspectable"}
+
     @pytest.fixture
     def case(self, tmp_path):
         return two_phase_case(tmp_path)

@@ -37,6 +37,8 @@ def delivering(sandbox, shop):
 
 @pytest.mark.all
 class TestSqlTable(Conformance):
+    unsupported = {"into"}
+
     @pytest.fixture
     def case(self, shop):
         by = Servers({}, {"shop": shop}).resolve(TO)

@@ -203,9 +203,7 @@ class Conformance(DeliveryRules):
         assert said.count(True) == 1 and len(said) == 4
         assert self.are(case, [(n, "x") for n in range(50)])
 
-    def test_rows_of_a_revision_take_the_place_of_those_of_their_transaction(self, case, source):
-        if not case.to.can_revise:
-            pytest.skip("what it has cannot give way, which its kind says")
+    def test_rows_of_a_revision_take_the_place_of_those_of_their_transaction(self, revisable, case, source):
         source.has(1, [(1, "x"), (2, "y")])
         source.has(2, [(3, "z")])
         with case.open() as outside:

@@ -20,6 +20,7 @@ from .elsewhere import SENT
 from .icebergs import IcebergOf, on_postgresql
 from .lakes import LakeOf, Where
 from .rest_catalog import RestCatalog
+from .unsupported import pytest_pycollect_makeitem  # noqa: F401
 
 
 @pytest.fixture

@@ -1,5 +1,6 @@
 """The part of the conformance suite that runs whole pipelines: ownership, foreign rows, reused txids, lost tables."""
 
+from collections.abc import Set
 from contextlib import ExitStack, suppress
 from copy import copy
 
@@ -64,13 +65,34 @@ class Operated(Sandbox):
         return restored
 
 
+def missing_features(case):
+    """Return the modes that a case does not support, and the names of the fixtures that would skip it."""
+    is_missing = {
+        "to": case.to.misfit_as_to(),
+        "keyed": not case.takes_keys,
+        "into": case.to.misfit_as_into(),
+        "inspectable": case.fill is None,
+        "requires_txids": case.keeps_own_rows,
+        "revisable": not case.to.can_revise,
+    }
+    return {name for name, missing in is_missing.items() if missing}
+
+
 class DeliveryRules:
     """A subclass has a fixture `case`. Tests that need `Case.fill` apply to the stores that ratchet can inspect."""
 
+    unsupported: Set[str] = frozenset()
+    """The case's `missing_features`. Declaring them saves the set-up of tests that would skip."""
+
+    @classmethod
+    def can_run(cls, item):
+        params = item.callspec.params if hasattr(item, "callspec") else {}
+        rebuilds_direct_sink = params.get("mode") == "into" and params.get("how") is How.ANEW
+        return not rebuilds_direct_sink and cls.unsupported.isdisjoint([params.get("mode"), *item.fixturenames])
+
     @pytest.fixture(params=[pytest.param(each, marks=pytest.mark.all) for each in ("to", "keyed", "into")])
     def mode(self, request, case):
-        misfits = {"to": case.to.misfit_as_to(), "keyed": not case.takes_keys, "into": case.to.misfit_as_into()}
-        if misfits[request.param]:
+        if request.param in missing_features(case):
             pytest.skip("the destination does not support this kind of sink")
         return request.param
 
@@ -81,12 +103,23 @@ class DeliveryRules:
 
     @pytest.fixture
     def box(self, case, mode, postgres, stack):
+        assert self.unsupported <= missing_features(case), "`unsupported` leaves out tests that this case can run"
         return stack.enter_context(Operated(case, postgres.ledger_url, mode))
 
     @pytest.fixture
     def inspectable(self, case):
-        if case.fill is None:
+        if "inspectable" in missing_features(case):
             pytest.skip("ratchet cannot inspect this store")
+
+    @pytest.fixture
+    def requires_txids(self, case):
+        if "requires_txids" in missing_features(case):
+            pytest.skip("rows without a txid are allowed")
+
+    @pytest.fixture
+    def revisable(self, case):
+        if "revisable" in missing_features(case):
+            pytest.skip("the destination cannot replace rows")
 
     @pytest.mark.parametrize("with_txid", [False, True])
     def test_foreign_rows_are_refused(self, inspectable, case, box, with_txid):
@@ -106,9 +139,7 @@ class DeliveryRules:
         box.load(2)
         assert box.stored() == [1, 2]
 
-    def test_a_table_replaced_by_a_foreign_one_is_refused(self, inspectable, case, box):
-        if case.keeps_own_rows:
-            pytest.skip("rows without a txid are allowed")
+    def test_a_table_replaced_by_a_foreign_one_is_refused(self, inspectable, requires_txids, case, box):
         box.load(1)
         case.remove()
         case.fill({"a": 2})

@@ -25,6 +25,8 @@ from .sqlite_file import SqliteFile
 
 @pytest.mark.all
 class TestTable(Conformance):
+    unsupported = {"into", "requires_txids"}
+
     @pytest.fixture
     def case(self, elsewhere, tmp_path: Path) -> Case:
         place = Place.of("table", elsewhere, tmp_path)
@@ -72,6 +74,8 @@ class TestIceberg(Conformance):
 
 @pytest.mark.all
 class TestFiles(Conformance):
+    unsupported = {"keyed"}
+
     @pytest.fixture
     def case(self, tmp_path: Path) -> Case:
         def rows(names) -> list[tuple]:
@@ -92,6 +96,8 @@ class TestFiles(Conformance):
 
 @pytest.mark.all
 class TestFilesInStore(Conformance):
+    unsupported = {"keyed"}
+
     @pytest.fixture
     def case(self, bucket) -> Case:
         home = FilesHome(Where.within(bucket))
@@ -111,6 +117,8 @@ class TestFilesInStore(Conformance):
 
 
 class TestSqliteFile(Conformance):
+    unsupported = {"into", "inspectable"}
+
     @pytest.fixture
     def case(self, tmp_path: Path) -> Case:
         path = str(tmp_path / "sent.db")
