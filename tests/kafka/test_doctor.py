@@ -282,8 +282,8 @@ def test_packages_of_another_version_or_none_are_named():
 
 
 @pytest.mark.all
-def test_brokers_that_do_not_answer(ledger, begun):
-    found = of_kafka(NOBODY, ledger, begun)
+def test_brokers_that_do_not_answer(ledger, begun, unreachable):
+    found = of_kafka(unreachable, ledger, begun)
     assert (found["kafka"].severity, found["kafka"].error) == (Severity.FAULT, "RAT-301")
     assert {found[code].what for code in ("topic", "topic-id", "records", "retention")} == {
         "not checked, because the kafka check failed"

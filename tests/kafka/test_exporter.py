@@ -149,13 +149,13 @@ def test_what_retention_has_deleted_and_will_delete_is_measured(line: Line, eye:
     assert until("the deletion is told", lambda: values(eye)["ratchet.lost"], 30) == 15
 
 
-def test_a_server_that_does_not_answer_is_said_and_has_no_values(line: Line, ledger_url):
+def test_a_server_that_does_not_answer_is_said_and_has_no_values(line: Line, ledger_url, unreachable):
     line.do("a")
-    with Poller(ledger_url, {"bootstrap.servers": "127.0.0.1:1"}) as eye:
+    with Poller(ledger_url, unreachable) as eye:
         found = values(eye)
         assert (found["ratchet.up ledger"], found["ratchet.up kafka"], found["ratchet.head"]) == (1, 0, 1)
         assert "ratchet.lag.records" not in found
-    with Poller("postgresql://nobody@127.0.0.1:1/nothing", {}) as eye:
+    with Poller(f"postgresql://nobody@{unreachable['bootstrap.servers']}/nothing", {}) as eye:
         found = values(eye)
         assert (found["ratchet.up ledger"], found["ratchet.up kafka"]) == (0, 0) and "ratchet.head" not in found
     with Poller(ledger_url, None) as eye:

@@ -66,16 +66,13 @@ def test_how_far_each_line_is_behind_is_one_row_of_80_columns(ledger_url, specs,
     assert found["is_told"] and not found["is_made_again"] and 0 < found["seconds"] < 600
 
 
-@pytest.mark.parametrize(
-    ("named", "part"),
-    [
-        ({}, "RATCHET_KAFKA"),
-        ({"RATCHET_KAFKA": "["}, "RATCHET_KAFKA"),
-        ({"RATCHET_KAFKA": '{"bootstrap.servers": "127.0.0.1:1"}'}, "127.0.0.1:1"),
-    ],
-    ids=["unnamed", "no JSON", "away"],
-)
-def test_a_kafka_that_is_not_named_or_not_there_is_said_in_a_line(ledger_url, specs, named, part):
+@pytest.mark.parametrize("fault", ["unnamed", "no JSON", "away"])
+def test_a_kafka_that_is_not_named_or_not_there_is_said_in_a_line(ledger_url, specs, unreachable, fault):
+    named, part = {
+        "unnamed": ({}, "RATCHET_KAFKA"),
+        "no JSON": ({"RATCHET_KAFKA": "["}, "RATCHET_KAFKA"),
+        "away": ({"RATCHET_KAFKA": json.dumps(unreachable)}, unreachable["bootstrap.servers"]),
+    }[fault]
     migrate(ledger_url, specs.values())
     env = {"RATCHET_LEDGER_URL": ledger_url, "RATCHET_PIPELINES": "lagging", **named}
     status, said, error = here(["lag"], env)
