@@ -4,14 +4,17 @@ import re
 import subprocess
 import time
 from datetime import UTC, datetime, timedelta
+from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
-from kafka import KafkaConsumer, KafkaProducer, TopicPartition
+from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
+from kafka.net.connection import KafkaConnection
 
 from ratchet.dev.stack import CHECKOUT, prerequisites
 from ratchet.errors import BrokerUnreachable, CompactedTopic, GroupHasMembers, IncompleteRead, UnknownTopic
 from ratchet.ledger.work import OffsetRange
+from ratchet.source.client import TIMEOUT_MS
 from ratchet.source.kafka import Kafka
 from tests.source.topics import delete_topic
 from tests.until import until
@@ -221,19 +224,24 @@ def test_a_topic_made_again_has_another_id(client, make_topic):
     assert client.offsets(topic).topics.ids[topic] != before
 
 
-def test_an_unreachable_broker_is_said_within_fifteen_seconds():
-    started = time.monotonic()
-    with pytest.raises(BrokerUnreachable, match="127.0.0.1:9"), Kafka({"bootstrap.servers": "127.0.0.1:9"}) as client:
-        client.offsets("any")
-    assert time.monotonic() - started < 15
+def test_an_unreachable_broker_is_said_within_fifteen_seconds(unreachable):
+    with patch("ratchet.source.client.KafkaAdminClient", wraps=KafkaAdminClient) as connect:
+        with pytest.raises(BrokerUnreachable, match=unreachable["bootstrap.servers"]), Kafka(unreachable) as client:
+            client.offsets("any")
+    # One attempt, limited by the timeout that the fixture has shortened.
+    assert [call.kwargs["bootstrap_timeout_ms"] for call in connect.call_args_list] == [500]
+    assert TIMEOUT_MS < 15_000
 
 
 def test_a_look_at_the_offsets_is_quick(kafka_properties, make_topic):
-    topic = make_topic(4)
-    took = []
-    for _ in range(5):
-        started = time.monotonic()
+    topic, send_request = make_topic(20), KafkaConnection._send_request
+    with Kafka(kafka_properties) as client:
+        # A new partition may have no leader yet, which costs retries.
+        client.offsets(topic)
+    with patch.object(KafkaConnection, "_send_request", autospec=True, side_effect=send_request) as sent:
         with Kafka(kafka_properties) as client:
             client.offsets(topic)
-        took.append(time.monotonic() - started)
-    assert min(took) < 0.15
+    requests = [type(call.args[1]).__name__ for call in sent.call_args_list]
+    # Fewer requests than partitions, over the bootstrap connection and one to the broker.
+    assert len(requests) < 16 and requests.count("ListOffsetsRequest") == 3, requests
+    assert len({call.args[0] for call in sent.call_args_list}) <= 2

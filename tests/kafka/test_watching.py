@@ -174,7 +174,10 @@ def test_a_line_that_begins_at_the_ends_is_begun_before_its_first_records_come(r
     asyncio.run(scenario())
 
 
-def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig):
+def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig, monkeypatch):
+    # No request may wait for a backoff to expire.
+    for name in ("MIN_BACKOFF_SECONDS", "MAX_BACKOFF_SECONDS"):
+        monkeypatch.setattr(f"ratchet.protocol.planning.arrivals.{name}", 3_600)
     spec = rig.pipeline("busy", max_records=4, slice_records=4, max_in_flight=2)
 
     async def scenario() -> None:
@@ -219,10 +222,8 @@ def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig):
             pause_at(rig.ledger, spec, None, "why", "me")
             await rig.looks(5)
             assert len(rig.fired["busy"]) == 5
-            resumed = time.monotonic()
             resume(rig.ledger, spec, "why", "me")
             await rig.until("it is told", lambda: rig.fired["busy"][5:] == ["1 record is waiting"])
-            assert time.monotonic() - resumed < MIN_BACKOFF_SECONDS
 
     asyncio.run(scenario())
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 
 import psycopg
@@ -17,11 +16,12 @@ from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.votes import cast_vote, take_try
 
+from .scaling.plan_rows import counting_rows
 from .staging import Log, positions, start, vote_of, write_all
 
-KEYS = 20_000
-SECONDS = 10.0
-"""Twenty times what a commit takes, and a third of what it took when all keys were compared with all."""
+KEYS = 2_000
+ROWS_PER_KEY = 500
+"""The most rows that a commit may process for each key. Comparing all keys with all takes thousands."""
 
 SPEC = Pipeline(
     name="many",
@@ -47,10 +47,9 @@ def test_keys_with_and_without_nulls_are_committed_and_revised_in_time(ledger, l
     log.stable = {0: KEYS, 1: KEYS}
     for run, clear_number in (("a", 0), ("b", 0), ("a", 1)):
         begun = prepare(ledger, log, run, clear_number, every_key)
-        began = time.monotonic()
-        done = commit(ledger, SPEC, begun.claim)
-        took = time.monotonic() - began
-        assert isinstance(done, Committed) and took < SECONDS
+        with counting_rows() as rows:
+            assert isinstance(commit(ledger, SPEC, begun.claim), Committed)
+        assert KEYS <= rows.total() < ROWS_PER_KEY * KEYS, rows.most_common(1)
     assert [fault for check in verify(ledger, SPEC) for fault in check.faults] == []
 
 

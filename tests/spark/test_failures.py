@@ -22,7 +22,7 @@ from pyspark.sql import functions as F
 from pyspark.sql.connect.session import SparkSession as RemoteSession
 
 from ratchet import Append
-from ratchet.airflow.connect import SECONDS_TO_STOP, ConnectJob
+from ratchet.airflow.connect import ConnectJob
 from ratchet.dev.stack import Stack
 from ratchet.dev.stack.ports import HOST
 from ratchet.errors import (
@@ -220,6 +220,7 @@ def test_a_server_that_is_silent_for_ever_is_given_up_and_holds_nobody_up(bare, 
     monkeypatch.setitem(engine._KEEPALIVE, "grpc.keepalive_time_ms", 15_000)
     monkeypatch.setitem(engine._KEEPALIVE, "grpc.keepalive_timeout_ms", 2_000)
     monkeypatch.setattr(engine, "_PATIENCE", {"max_retries": 2})
+    monkeypatch.setattr("ratchet.airflow.connect.SECONDS_TO_STOP", 0.1)
     spec, work = prepared(bare, waits_on_a_worker)
     job = ConnectJob(own_server.spark, spec, work, bare.ledger, Servers(bare.kafka))
     with ThreadPoolExecutor(1) as pool:
@@ -228,10 +229,8 @@ def test_a_server_that_is_silent_for_ever_is_given_up_and_holds_nobody_up(bare, 
         silent = own_server.pids()["connect"]
         os.kill(silent, signal.SIGSTOP)
         try:
-            began = time.monotonic()
             job.stop()
-            assert time.monotonic() - began < SECONDS_TO_STOP + 2
-            assert not running.done()
+            assert not job._left.is_set() and not running.done()
             with pytest.raises(EngineLost, match="^p: transaction 1, slice 0: lost the Spark server, an executor"):
                 running.result(timeout=120)
             with pytest.raises(EngineUnreachable, match="p: could not open a Spark Connect session"):

@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
@@ -112,11 +113,10 @@ def test_many_partitions_are_read_together(kafka_properties, source):
         sender.produce(topic, b"%d" % at, partition=at % 60)
     sender.flush()
     ranges = [OffsetRange(topic, p, 10, 100) for p in range(60)]
-    began = time.monotonic()
-    assert Counter(row[:2] for row in checked(source, ranges)) == Counter(
-        (p, o) for p in range(60) for o in range(10, 100)
-    )
-    assert time.monotonic() - began < 5
+    with patch.object(wire.Connection, "fetch", autospec=True, side_effect=wire.Connection.fetch) as fetch:
+        records = checked(source, ranges)
+    assert Counter(row[:2] for row in records) == Counter((p, o) for p in range(60) for o in range(10, 100))
+    assert [len(call.args[1]) for call in fetch.call_args_list] == [60]
 
 
 def test_a_source_may_be_left_in_the_middle(kafka_properties, source, everything_once):

@@ -58,7 +58,10 @@ def test_processing_ends_at_the_halt(ledger, log):
     halted(ledger, log)
     bar = bar_of(ledger, 1)
     assert names(bar) == ["start", "process", "wait", "process", "wait", "process", "halted"]
-    assert bar.phases[-1].until is None and abs(bar.phases[-1].since - bar.halted_at) < timedelta(seconds=1)
+    with ledger.begin() as conn:
+        halt = conn.execute(text("select at from ratchet.events where move = 'halt'")).scalar_one()
+    assert (bar.phases[-1].since, bar.phases[-1].until) == (halt, None)
+    assert bar.phases[-2].since < bar.halted_at <= halt
 
 
 def test_halted_time_is_excluded_after_a_retry(ledger, log):

@@ -301,16 +301,17 @@ def test_lag_counts_uncommitted_records_and_age(ledger, log):
 def test_size_retention_is_forecast_from_growth(ledger, log):
     committed(ledger, log, "a")
     log_of = replace(ENDS, stable={0: 110, 1: 10}, retention_ms=None, retention_bytes=2_000, bytes={0: 1_100, 1: 0})
+    with ledger.begin() as conn:
+        now = conn.execute(select(text("clock_timestamp()"))).scalar_one()
 
     def times(asked):
-        with ledger.begin() as conn:
-            now = conn.execute(select(text("clock_timestamp()"))).scalar_one()
         # A hundred bytes a second since the first record; a thousand of them are behind the line's place.
         return {place: now - timedelta(seconds=11 if at == 0 else 10) for place, at in asked.items()}
 
     lag = lag_of(ledger, log_of, times)
-    assert lag.seconds == pytest.approx(10, abs=2)
-    assert (lag.deleted_at - lag.at).total_seconds() == pytest.approx(10, abs=2)
+    delay = (lag.at - now).total_seconds()
+    assert lag.seconds == pytest.approx(10 + delay)
+    assert (lag.deleted_at - lag.at).total_seconds() == pytest.approx((11 + delay) * 1_000 / 1_100)
 
 
 @pytest.mark.slow

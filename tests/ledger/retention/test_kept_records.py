@@ -6,11 +6,11 @@ import subprocess
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from threading import Event
-from time import monotonic
 
 import psycopg
 import pytest
 
+from benchmarks.looked import looked_at
 from ratchet import Accumulate, Append, DeltaLake
 from ratchet.dev.stack import CHECKOUT
 from ratchet.errors import IllegalMove, KeptRecordsDamaged, NotRevisable
@@ -283,10 +283,9 @@ def test_status_of_a_long_history(sandbox, keep_records):
     if keep_records:
         box.query("insert into ratchet.kept_manifests select 'shop', generate_series(2, 100000), '{}', 1, 9, 0")
     box.query("analyze")
-    offsets, seconds = replace(box._topic(), beginning={0: 61_234}), []
-    for _ in range(3):
-        with box.ledger.snapshot() as conn:
-            started = monotonic()
-            window = replay_window(conn, box.spec, lambda _: offsets)
-            seconds.append(monotonic() - started)
-    assert window.parts[0].txids == ((1 if keep_records else 61_235, 100_000),) and min(seconds) < 1.5
+    offsets = replace(box._topic(), beginning={0: 61_234})
+    with box.ledger.snapshot() as conn, looked_at(box.ledger) as seen:
+        window = replay_window(conn, box.spec, lambda _: offsets)
+    assert window.parts[0].txids == ((1 if keep_records else 61_235, 100_000),)
+    # The totals of kept records read every manifest. Only a sample of the transactions is examined.
+    assert seen.rows < (200_000 if keep_records else 100_000) and len(seen.statements) < 60, seen.by

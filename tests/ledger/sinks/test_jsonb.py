@@ -3,12 +3,13 @@
 import os
 import random
 import re
-import time
+from unittest.mock import patch
 
 import psycopg
 import pytest
 
 from ratchet.spec.types import JSON
+from ratchet.values import jsonb
 from ratchet.values.jsonb import canonical
 from ratchet.values.unfit import Unfit
 from tests.formats.literals import literal
@@ -81,11 +82,8 @@ def test_generated_documents_match_postgresql(conn):
 
 
 def test_nested_duplicate_keys_are_not_slow():
-    def seconds(doubled: str) -> float:
-        text = f'{{"a":{doubled}' * 300 + "[" + ",".join("1" * 5_000) + "]" + "}" * 300
-        began = time.monotonic()
-        assert canonical(text).count("1") == 5_000
-        return time.monotonic() - began
-
-    # Each time written out it would be 300 times as long.
-    assert min(seconds('0,"a":') for _ in range(3)) < 30 * min(seconds("") for _ in range(3))
+    """Each number is formatted once, not once for every enclosing object that has a duplicate key."""
+    text = '{"a":0,"a":' * 300 + "[" + ",".join("1" * 50) + "]" + "}" * 300
+    with patch.object(jsonb, "_number", wraps=jsonb._number) as format_number:
+        assert canonical(text).count("1") == 50
+    assert format_number.call_count == 300 + 50

@@ -45,7 +45,7 @@ def test_a_process_sees_another_time_while_its_clock_is_wrong_and_waits_as_long_
             wrong.strike()
             assert wrong.met
             until("the clock has stepped", lambda by=by: abs(seen()[0] - by) < 5)
-            assert abs(seen()[1]) < 5
+            assert abs(seen()[1]) < abs(by) / 2
             wrong.heal()
             until("the clock is right again", lambda: abs(seen()[0]) < 5)
         assert not clocks.is_seen("s", psutil.Process()), "this process has the machine's clock"
