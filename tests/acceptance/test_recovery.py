@@ -19,6 +19,7 @@ import pytest
 from ratchet.dev.stack import Stack
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.verify import verify
+from tests.proof.faults.servers import is_up
 from tests.until import until
 
 from .line import Line
@@ -60,6 +61,8 @@ def test_a_killed_server_costs_time_and_nothing_else(whole, crash: Line, recover
     first = crash.head() + 1
     in_the_midst(crash, deferred=name == "triggerer")
     everything = Counter((0, offset) for offset in range(crash.end()))
+    servers = {server.name: server for server in stack.supervisor._watched}
+    family = servers[name].family()
     killed, started = kill(stack, name), time.monotonic()
     let_go(crash)
     until(f"{name} is started again", lambda: stack.pids()[name] != killed.pid, 60)
@@ -68,6 +71,8 @@ def test_a_killed_server_costs_time_and_nothing_else(whole, crash: Line, recover
     until("no run is active", answers(lambda: not crash.active()), 120)
     recovered(name, committed, time.monotonic() - started)
     until("no stage is left", answers(lambda: not crash.leftovers()), 120)
+    until(f"no process of the killed {name} is left", lambda: not any(map(is_up, family)), 60)
+    until("all servers answer", lambda: all(not each.ended and each.ready() for each in servers.values()), SECONDS)
     assert crash.commits() == list(range(1, crash.head() + 1)) and crash.head() >= first + 2
     assert crash.unfinished() == 0
     with Ledger(stack.ledger_url) as ledger:

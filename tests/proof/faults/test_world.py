@@ -11,7 +11,7 @@ import pytest
 from tests.until import until
 
 from .fault import NotNow
-from .kinds import NAMES, fault, faults
+from .kinds import NAMES, faults
 from .world import World
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(900)]
@@ -33,18 +33,6 @@ def test_every_kind_has_a_name_of_its_own_and_may_be_healed_before_it_has_struck
     assert len({one.kind for one in made}) == len(made)
     for one in made:
         one.heal()
-    until("all servers answer", lambda: is_whole(world), 60)
-
-
-@pytest.mark.parametrize("server", NAMES)
-def test_a_server_that_is_killed_is_another_process_when_it_is_healed(world: World, server: str):
-    killed, before = fault(world, f"{NAMES[server]} killed"), world.process(server)
-    killed.strike()
-    assert not before.is_running()
-    assert before not in world.strays()
-    killed.heal()
-    killed.heal()
-    assert world.process(server) != before
     until("all servers answer", lambda: is_whole(world), 60)
 
 
