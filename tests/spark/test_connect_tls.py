@@ -32,8 +32,10 @@ ASKS = """
 import pandas
 from ratchet.airflow.connections import spark_target
 from ratchet.errors import EngineUnreachable
-from ratchet.spark.engine import connect_session
+from ratchet.spark.engine import _PATIENCE, connect_session
 
+# The server is already running, so a refused client need not retry for 45 seconds.
+_PATIENCE["max_retries"] = 2
 target = spark_target("ratchet_spark")
 print(target.in_clear)
 try:
