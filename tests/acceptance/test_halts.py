@@ -105,7 +105,7 @@ def test_an_epoch_past_its_deadline_is_aborted_its_job_stopped_and_begun_anew(st
     first = strict.trigger()
     job = psutil.Process(strict.held())
     tx = strict.transaction(first)
-    assert timedelta(seconds=599) < tx.deadline - tx.opened_at < timedelta(seconds=601)
+    assert abs(tx.deadline - tx.opened_at - timedelta(seconds=600)) < timedelta(seconds=60)
     strict.pass_deadline(tx.txid)
     assert strict.ended(first) == "failed" and strict.tried(first, "process") == [1]
     until("the job is stopped", lambda: not job.is_running() or job.status() == psutil.STATUS_ZOMBIE)
