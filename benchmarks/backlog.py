@@ -18,8 +18,8 @@ import pyarrow as pa
 from confluent_kafka import Producer
 from fastavro import parse_schema, schemaless_writer
 
-from benchmarks import wide
-from benchmarks.batch_producer import send_batches
+from benchmarks.harness.batch_producer import send_batches
+from benchmarks.workloads import wide
 from ratchet import Avro, Json
 from ratchet.errors import StackError, UnknownTopic
 from ratchet.formats.port import Format

@@ -20,8 +20,9 @@ import psutil
 import pyarrow as pa
 from sqlalchemy import MetaData, Table
 
-from benchmarks import backlog, wide
-from benchmarks.command import HOME
+from benchmarks import backlog
+from benchmarks.harness.command import HOME
+from benchmarks.workloads import wide
 from ratchet import Debezium, Json, Topic
 from ratchet.dev.stack import Stack
 from ratchet.formats.drift import DriftDetector, SamplingDecoder

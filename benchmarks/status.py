@@ -28,7 +28,10 @@ PIPELINE = Pipeline(name="shop", source=Topic("shop", value=Json("id int, n int 
 CASES = {"up to date": "", "with a new Upsert": 'Upsert("latest", key="id int", columns="n int not null", order="n")'}
 LOAD = """
 import os, sys
-from benchmarks.past import grow
+try:
+    from benchmarks.workloads.past import grow
+except ModuleNotFoundError:  # The baseline may predate this package.
+    from benchmarks.past import grow
 from pipelines.shop import PIPELINE
 from ratchet.ledger.connection import Ledger
 from ratchet.testing import Sandbox

@@ -24,10 +24,10 @@ import pyarrow as pa
 from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 
-from benchmarks import wide
 from benchmarks.backlog import COLUMNS, SCHEMA, Backlog, Form
-from benchmarks.copying import copy_rows
+from benchmarks.harness.copying import copy_rows
 from benchmarks.table import PLAIN_COLUMNS, make
+from benchmarks.workloads import wide
 from ratchet.dev.stack import CHECKOUT
 from ratchet.dev.stack.machine import LASTING
 

@@ -12,9 +12,9 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.bench import Figures, Work
-from benchmarks.command import HOME, asked, bench_of, console
-from benchmarks.works import WORKS
+from benchmarks.harness.bench import Figures, Work
+from benchmarks.harness.command import HOME, asked, bench_of, console
+from benchmarks.workloads.threaded import WORKS
 from ratchet.dev.stack import CORES
 
 

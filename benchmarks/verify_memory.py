@@ -19,7 +19,7 @@ from tempfile import TemporaryDirectory
 import numpy as np
 import pyarrow as pa
 
-from benchmarks import lakes
+from benchmarks.harness import lakes
 from ratchet import Append, Files, First, Json, Pipeline, Table, Topic
 from ratchet.testing import Endpoint, Sandbox
 

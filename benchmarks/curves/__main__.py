@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 import time
 
-from benchmarks.command import HOME, asked, bench_of, console
 from benchmarks.curves import CURVES
 from benchmarks.curves.curve import Points, drawn
+from benchmarks.harness.command import HOME, asked, bench_of, console
 
 
 def main() -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median
 
-from benchmarks.bench import Bench
+from benchmarks.harness.bench import Bench
 
 LITTLE = 1_000_000
 """Of fewer records a bench only shows that it runs."""

@@ -7,10 +7,10 @@ import time
 import psycopg
 from psycopg import sql
 
-from benchmarks.bench import Bench
 from benchmarks.curves.curve import LITTLE, Curve, Points
-from benchmarks.staged import Line
+from benchmarks.harness.bench import Bench
 from benchmarks.table import check_range
+from benchmarks.workloads.staged import Line
 from ratchet.protocol.commit import Committed, commit
 
 COMMITS, EVERY = 10_000, 1_000

@@ -13,8 +13,8 @@ from pathlib import Path
 import psycopg
 from psycopg import sql
 
-from benchmarks.bench import Bench
 from benchmarks.curves.curve import LITTLE, Curve, Points
+from benchmarks.harness.bench import Bench
 from ratchet.dev.stack import CHECKOUT
 from ratchet.operate.migrate import migrate
 from ratchet.source.kafka import Kafka

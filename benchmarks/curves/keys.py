@@ -10,9 +10,9 @@ from statistics import median
 import psycopg
 from psycopg import sql
 
-from benchmarks.bench import Bench
 from benchmarks.curves.curve import LITTLE, Curve, Points
-from benchmarks.keyed import KeyedLine
+from benchmarks.harness.bench import Bench
+from benchmarks.workloads.keyed import KeyedLine
 from ratchet import Accumulate, Upsert
 from ratchet.spec.parts import DeclaredSink
 

@@ -6,9 +6,9 @@ import time
 from functools import partial
 
 from benchmarks.backlog import PARTITIONS, produce
-from benchmarks.bench import Bench
 from benchmarks.curves.curve import Curve, Points, by_turns
 from benchmarks.drain import Drain
+from benchmarks.harness.bench import Bench
 from benchmarks.table import SLICE, check_range, renew
 from ratchet import Append, Json, Pipeline, Topic
 from ratchet.errors import UnknownTopic

@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 
 from benchmarks.backlog import Backlog
-from benchmarks.bench import Bench
 from benchmarks.curves.curve import Curve, Points, by_turns
 from benchmarks.drain import drained
+from benchmarks.harness.bench import Bench
 from benchmarks.table import append, check_rows
 
 PARTITIONS = (1, 4, 20, 50, 100, 200)

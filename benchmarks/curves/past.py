@@ -9,11 +9,11 @@ from functools import cache
 
 import psycopg
 
-from benchmarks.bench import Bench
 from benchmarks.curves.curve import LITTLE, Curve, Points
-from benchmarks.looked import looked_at
-from benchmarks.past import grow
-from benchmarks.staged import Line
+from benchmarks.harness.bench import Bench
+from benchmarks.harness.looked import looked_at
+from benchmarks.workloads.past import grow
+from benchmarks.workloads.staged import Line
 from ratchet.errors import IllegalMove
 from ratchet.ledger import history
 from ratchet.ledger.transactions import read_line

@@ -8,10 +8,10 @@ import time
 import psycopg
 from psycopg import sql
 
-from benchmarks.bench import Bench
 from benchmarks.curves.curve import LITTLE, Curve, Points
-from benchmarks.staged import Line
+from benchmarks.harness.bench import Bench
 from benchmarks.table import check_range, checkpoint, empty
+from benchmarks.workloads.staged import Line
 from ratchet.ledger.work import Claim, Run
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit

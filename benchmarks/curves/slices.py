@@ -6,9 +6,9 @@ import time
 from functools import partial
 
 from benchmarks.backlog import CAP
-from benchmarks.bench import Bench
 from benchmarks.curves.curve import Curve, Points, by_turns
 from benchmarks.drain import drained
+from benchmarks.harness.bench import Bench
 from benchmarks.table import append, check_rows, renew, spec_of
 
 SLICES = (1, 2, 3, 4, 6, 8)

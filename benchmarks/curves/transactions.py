@@ -6,9 +6,9 @@ import time
 from functools import partial
 
 from benchmarks.backlog import PARTITIONS
-from benchmarks.bench import Bench
 from benchmarks.curves.curve import Curve, Points, by_turns
 from benchmarks.drain import drained
+from benchmarks.harness.bench import Bench
 from benchmarks.table import append, check_range, renew, spec_of
 
 SIZES = (1_000, 10_000, 100_000, 500_000, 1_000_000, 5_000_000)

@@ -12,8 +12,8 @@ from statistics import median, quantiles
 import psycopg
 from psycopg import sql
 
-from benchmarks.bench import Bench
 from benchmarks.curves.curve import LITTLE, Curve, Points
+from benchmarks.harness.bench import Bench
 from ratchet.airflow.trigger import TurnTrigger
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.states import State

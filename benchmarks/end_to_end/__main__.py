@@ -15,13 +15,13 @@ from typing import Any
 
 import psycopg
 
-from benchmarks.command import console
 from benchmarks.end_to_end import airflow_runs, flink, kafka_connect, report
 from benchmarks.end_to_end.contestants import Contest
 from benchmarks.end_to_end.orders import contest as orders
 from benchmarks.end_to_end.orders.workloads import ORDERS, VARIANTS
 from benchmarks.end_to_end.workloads import CONTESTANTS, FLINK, KAFKA_CONNECT, STREAMING, THREADS, WORKLOADS
-from benchmarks.works import WORKS as THREADED_WORKLOADS
+from benchmarks.harness.command import console
+from benchmarks.workloads.threaded import WORKS as THREADED_WORKLOADS
 from ratchet.dev.stack import CHECKOUT, CORES, Stack, jars
 
 HOME = CHECKOUT / ".state" / "bench-airflow"

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import psycopg
 
-from benchmarks import lakes
 from benchmarks.backlog import Backlog
 from benchmarks.end_to_end.cpu import CpuMeter
 from benchmarks.end_to_end.specs import OUTPUT_PREFIX, build_spec
 from benchmarks.end_to_end.workloads import Workload
+from benchmarks.harness import lakes
 from benchmarks.latency import Runs
 from ratchet import Pipeline
 from ratchet.dev.stack import CHECKOUT, Stack

@@ -14,8 +14,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from psycopg import sql
 
-from benchmarks import wide
 from benchmarks.backlog import ACCOUNTS, COLUMNS, KINDS, Backlog, account
+from benchmarks.workloads import wide
 from ratchet import Json
 from ratchet.formats.port import Use
 from ratchet.formats.unwrapping import decoder_of

@@ -12,18 +12,19 @@ from typing import LiteralString
 import psycopg
 from psycopg import sql
 
-from benchmarks import lakes, wide
 from benchmarks.backlog import CAP, PARTITIONS, Backlog
-from benchmarks.bench import Bench
 from benchmarks.drain import Drain
 from benchmarks.end_to_end import airflow_runs, checks, flink, memory
 from benchmarks.end_to_end.cpu import CpuMeter
 from benchmarks.end_to_end.kafka_connect import KafkaConnect
 from benchmarks.end_to_end.specs import OUTPUT_PREFIX, build_spec
 from benchmarks.end_to_end.workloads import FLINK, KAFKA_CONNECT, STREAMING, THREADS, Workload
+from benchmarks.harness import lakes
+from benchmarks.harness.bench import Bench
 from benchmarks.streaming import APPENDED, STAGING
 from benchmarks.table import PLAIN_COLUMNS, append, checkpoint, make, renew, spec_of
-from benchmarks.works.accumulate import check_totals
+from benchmarks.workloads import wide
+from benchmarks.workloads.threaded.accumulate import check_totals
 from ratchet import Pipeline
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.deletion.drop import drop

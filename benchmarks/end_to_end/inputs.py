@@ -8,7 +8,7 @@ from functools import cached_property
 import numpy as np
 
 from benchmarks.backlog import Backlog, create_topic
-from benchmarks.batch_producer import send_batches
+from benchmarks.harness.batch_producer import send_batches
 from ratchet.errors import StackError
 from ratchet.source.kafka import Kafka
 

@@ -12,10 +12,10 @@ import requests
 from pyiceberg.catalog import load_catalog
 from pyiceberg.table import Table
 
-from benchmarks import lakes
 from benchmarks.backlog import Backlog, create_topic
 from benchmarks.end_to_end.cpu import CpuMeter
 from benchmarks.end_to_end.specs import OUTPUT_PREFIX
+from benchmarks.harness import lakes
 from ratchet.dev.stack import CHECKOUT, CORES, Stack, prerequisites
 from ratchet.dev.stack.machine import LASTING
 from ratchet.dev.stack.ports import HOST, Ports

@@ -10,9 +10,9 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.bench import Aim
 from benchmarks.end_to_end.contestants import Measurement
 from benchmarks.end_to_end.cpu import MACHINE
+from benchmarks.harness.bench import Aim
 
 
 def summarize(aims: Sequence[Aim], records: int, measurements: dict[str, list[Measurement]]) -> dict[str, Any]:

@@ -5,7 +5,7 @@ Airflow's tasks import this module, so it must import no more than a user's spec
 
 from __future__ import annotations
 
-from benchmarks import lakes
+from benchmarks.harness import lakes
 from ratchet import Accumulate, Append, First, Json, KafkaTopic, Pipeline, Topic, Upsert
 
 OUTPUT_PREFIX = "bench_output_"

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from benchmarks import wide
 from benchmarks.backlog import COLUMNS, PARTITIONS, Backlog, Form
-from benchmarks.bench import WARM_RECORDS, Aim
 from benchmarks.end_to_end.inputs import ManyTopics, RandomKeys
+from benchmarks.harness.bench import WARM_RECORDS, Aim
+from benchmarks.workloads import wide
 
 DELTA, UPSERT, ONE_TOPIC = OTHER_WORKLOADS = ("delta", "upsert", "partitions")
 """Contestants that are ratchet through Airflow with another workload."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import psycopg
 
-from benchmarks.past import grow
+from benchmarks.workloads.past import grow
 
 LINES, SHORT, LONG = 200, 300, 100_000
 _COPIED = ("pipelines", "heads", "sources", "transactions", "ranges", "slices", "events")

@@ -11,7 +11,7 @@ import pytest
 from benchmarks.curves import CURVES
 from benchmarks.end_to_end.orders.workloads import ORDERS
 from benchmarks.end_to_end.workloads import WORKLOADS
-from benchmarks.works import WORKS
+from benchmarks.workloads.threaded import WORKS
 from ratchet.dev.stack import CHECKOUT
 
 SECONDS = 1800

@@ -10,7 +10,6 @@ import pyarrow.dataset
 from psycopg import sql
 
 from benchmarks.backlog import PARTITIONS, create_topic
-from benchmarks.bench import WARM_RECORDS
 from benchmarks.end_to_end import airflow_runs, checks, memory
 from benchmarks.end_to_end.contestants import Contest, Measurement
 from benchmarks.end_to_end.cpu import CpuMeter
@@ -19,6 +18,7 @@ from benchmarks.end_to_end.orders.records import OrdersTopic
 from benchmarks.end_to_end.orders.spec import build_spec
 from benchmarks.end_to_end.orders.workloads import VARIANTS, OrdersWorkload
 from benchmarks.end_to_end.workloads import STREAMING
+from benchmarks.harness.bench import WARM_RECORDS
 from ratchet import Pipeline
 from ratchet.operate.migrate import migrate
 

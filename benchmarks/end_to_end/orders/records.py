@@ -13,9 +13,9 @@ import pyarrow.compute as pc
 from psycopg import sql
 
 from benchmarks.backlog import PARTITIONS
-from benchmarks.batch_producer import send_batches
 from benchmarks.end_to_end.checks import PRIME, WrongOutput
-from benchmarks.wide import concat
+from benchmarks.harness.batch_producer import send_batches
+from benchmarks.workloads.wide import concat
 
 _COUNTRIES = ["de", "fr", "gb", "us", "ch", "nl", "es"]
 _START_SECONDS = 1_767_225_600

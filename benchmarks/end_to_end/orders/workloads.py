@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.bench import Aim
 from benchmarks.end_to_end.airflow_runs import PACKAGE
 from benchmarks.end_to_end.specs import OUTPUT_PREFIX
 from benchmarks.end_to_end.workloads import RATCHET, STREAMING
+from benchmarks.harness.bench import Aim
 
 _JOBS = "bench_jobs"
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from benchmarks.past import grow
+from benchmarks.workloads.past import grow
 from ratchet.ledger.schema import pipelines
 from ratchet.ledger.states import State
 

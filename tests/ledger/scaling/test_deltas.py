@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.keyed import WRITTEN, KeyedLine
+from benchmarks.workloads.keyed import WRITTEN, KeyedLine
 from ratchet import Accumulate, First, Upsert
 
 KEYS, FEW, MANY = 8, 100, 2_000

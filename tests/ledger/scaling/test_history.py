@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 import psycopg
 import pytest
 
-from benchmarks.looked import looked_at
-from benchmarks.past import grow
+from benchmarks.harness.looked import looked_at
+from benchmarks.workloads.past import grow
 from ratchet.errors import IllegalMove
 from ratchet.ledger import history
 from ratchet.ledger.transactions import read_line

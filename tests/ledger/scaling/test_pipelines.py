@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from benchmarks.looked import looked_at
+from benchmarks.harness.looked import looked_at
 from ratchet.operate.snapshot import letters, places, timeline, transaction
 from ratchet.operate.snapshot.lag import lags
 from ratchet.operate.snapshot.status import statuses

@@ -2,7 +2,7 @@
 
 import pytest
 
-from benchmarks.looked import looked_at
+from benchmarks.harness.looked import looked_at
 from ratchet.operate.snapshot.staleness import describe, staleness
 
 from ..staging import PLAIN

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 
 from benchmarks.backlog import Backlog
-from benchmarks.bench import Aim, Bench, Figures, Work
 from benchmarks.drain import drained
+from benchmarks.harness.bench import Aim, Bench, Figures, Work
 from benchmarks.streaming import APPENDED
 from benchmarks.table import append, check_rows
 

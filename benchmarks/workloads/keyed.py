@@ -14,7 +14,7 @@ from psycopg import sql
 from sqlalchemy import Connection, event, insert, select, text
 
 from benchmarks.backlog import PARTITIONS
-from benchmarks.staged import Line
+from benchmarks.workloads.staged import Line
 from ratchet import Json, Topic
 from ratchet.errors import StageMismatch
 from ratchet.ledger.work import Claim, OffsetRange, Run, SliceWork

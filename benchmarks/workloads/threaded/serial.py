@@ -15,8 +15,8 @@ from typing import TypeVar
 import numpy as np
 import pyarrow as pa
 
-from benchmarks import lakes
-from benchmarks.bench import Bench, Figures, Work
+from benchmarks.harness import lakes
+from benchmarks.harness.bench import Bench, Figures, Work
 from benchmarks.table import renew
 from ratchet import Append, Json, Pipeline, Topic
 from ratchet.ledger.connection import Ledger

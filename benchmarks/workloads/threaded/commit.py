@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 
-from benchmarks.bench import Aim, Bench, Figures, Work
-from benchmarks.staged import Line
+from benchmarks.harness.bench import Aim, Bench, Figures, Work
 from benchmarks.table import check_range, checkpoint, empty
+from benchmarks.workloads.staged import Line
 from ratchet.protocol.commit import Committed, commit
 
 SMALL, LARGE = "commit of records/8", "commit of ten times as many"

@@ -6,14 +6,14 @@ import time
 from contextlib import ExitStack
 
 from benchmarks.backlog import COLUMNS
-from benchmarks.bench import Aim, Bench, Figures, Work
-from benchmarks.staged import Line
+from benchmarks.harness.bench import Aim, Bench, Figures, Work
+from benchmarks.workloads.staged import Line
 from ratchet import Append, Committer, First
 from ratchet.protocol.commit import commit
 
 SINKS = "Append", "keyed sink"
 COMMITS_PER_RUN = 30
-COMMITTER = Committer("benchmarks.empty_committer:do_nothing")
+COMMITTER = Committer("benchmarks.workloads.empty_committer:do_nothing")
 
 
 def measure(bench: Bench) -> Figures:

@@ -11,9 +11,9 @@ from typing import Any
 import pymysql
 
 from benchmarks.backlog import COLUMNS
-from benchmarks.bench import Aim, Bench, Figures, Work
-from benchmarks.mariadb_delivery import deliver
-from benchmarks.staged import Line
+from benchmarks.harness.bench import Aim, Bench, Figures, Work
+from benchmarks.workloads.mariadb_delivery import deliver
+from benchmarks.workloads.staged import Line
 from ratchet import Append, SqlTable
 from ratchet.dev.stack.ports import HOST
 from ratchet.spark.servers import Servers

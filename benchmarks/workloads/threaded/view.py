@@ -7,9 +7,9 @@ import time
 import psycopg
 from psycopg import sql
 
-from benchmarks.bench import Aim, Bench, Figures, Work
-from benchmarks.staged import Line
+from benchmarks.harness.bench import Aim, Bench, Figures, Work
 from benchmarks.table import check_range, empty
+from benchmarks.workloads.staged import Line
 from ratchet.protocol.commit import Committed, commit
 
 VIEW, TABLE = "through the view", "the bare table"

@@ -16,8 +16,8 @@ from deltalake import DeltaTable
 from pyiceberg.catalog.sql import SqlCatalog
 
 from benchmarks.backlog import COLUMNS, Backlog
-from benchmarks.bench import Aim, Bench, Contestant, Figures, Work
 from benchmarks.drain import drained
+from benchmarks.harness.bench import Aim, Bench, Contestant, Figures, Work
 from benchmarks.streaming import Sink
 from ratchet import Append, DeltaLake, Files, Iceberg
 from ratchet.destinations.port import Destination

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 
 from benchmarks.backlog import Backlog
-from benchmarks.bench import Bench, Figures, Work
-from benchmarks.works.direct import drain_into
+from benchmarks.harness.bench import Bench, Figures, Work
+from benchmarks.workloads.threaded.direct import drain_into
 from ratchet.dev.stack import Stack
 from ratchet.dev.stack.connect import run_on_cluster
 from ratchet.dev.stack.server import Server

@@ -7,11 +7,11 @@ from functools import partial
 
 import psycopg
 
-from benchmarks import lakes
 from benchmarks.backlog import COLUMNS, Backlog
-from benchmarks.bench import Aim, Bench, Figures, Work
 from benchmarks.drain import Drain
 from benchmarks.end_to_end.checks import check_batches
+from benchmarks.harness import lakes
+from benchmarks.harness.bench import Aim, Bench, Figures, Work
 from benchmarks.table import renew
 from ratchet import Append, Pipeline, Topic
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 
 from benchmarks.backlog import ACCOUNTS, Backlog, account
-from benchmarks.bench import Bench
+from benchmarks.harness.bench import Bench
 from benchmarks.table import check_same
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from rich.console import Console
 
-from benchmarks.bench import Bench
+from benchmarks.harness.bench import Bench
 from ratchet.dev.stack import CHECKOUT, Stack
 
 HOME = CHECKOUT / ".state" / "bench"

@@ -6,9 +6,9 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from benchmarks.bench import Aim, Bench, Figures, Work
-from benchmarks.staged import Line
+from benchmarks.harness.bench import Aim, Bench, Figures, Work
 from benchmarks.table import check_range, checkpoint, empty
+from benchmarks.workloads.staged import Line
 from ratchet.ledger.work import Claim
 from ratchet.protocol.commit import Committed, commit
 

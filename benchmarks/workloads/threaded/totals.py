@@ -9,9 +9,9 @@ from itertools import product
 import psycopg
 
 from benchmarks.backlog import COLUMNS, Backlog
-from benchmarks.bench import Aim, Bench, Figures, Work
 from benchmarks.drain import drained
 from benchmarks.end_to_end.cpu import MACHINE, OTHER, CpuMeter
+from benchmarks.harness.bench import Aim, Bench, Figures, Work
 from benchmarks.table import check_same, check_sums, renew, spec_of
 from ratchet import Accumulate, First, Upsert
 

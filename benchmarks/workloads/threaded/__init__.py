@@ -1,7 +1,7 @@
 """The measured works, a module each: what is done, by whom, and what is wanted of it."""
 
-from benchmarks.bench import Work
-from benchmarks.works import (
+from benchmarks.harness.bench import Work
+from benchmarks.workloads.threaded import (
     avro,
     commit,
     committer,

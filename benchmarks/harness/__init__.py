@@ -1,0 +1,1 @@
+"""Code that the benchmarks share: their command line, servers, output and meters."""
