@@ -25,7 +25,7 @@ from rich.table import Table
 # A script's own directory comes first; the package is beside it.
 sys.path[0] = str(Path(__file__).resolve().parents[1])
 
-from benchmarks.destinations.shape import CATALOG, DATABASE, HOME  # noqa: E402
+from benchmarks.destinations.specs import CATALOG, DATABASE, HOME  # noqa: E402
 from benchmarks.latency import RECORDS, Line  # noqa: E402
 from ratchet.dev.stack import CHECKOUT, Stack  # noqa: E402
 from ratchet.operate.migrate import migrate  # noqa: E402

@@ -30,3 +30,6 @@ def small(name: str) -> Pipeline:
         max_records=1_000,
         max_in_flight=4,
     )
+
+
+PIPELINES = [small(name) for name in ("alone", "delta", "files", "iceberg", "table", "topic")]

@@ -1,3 +1,0 @@
-from benchmarks.destinations.shape import small
-
-PIPELINE = small("files")
