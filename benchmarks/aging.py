@@ -28,6 +28,8 @@ from deltalake import DeltaTable
 from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.table.update import AddSnapshotUpdate, SetSnapshotRefUpdate, TableUpdate
 
+from benchmarks.harness.lakes import catalog_properties
+from benchmarks.harness.runner import Parser
 from ratchet import Append, DeltaLake, Iceberg, Json, Pipeline, Topic
 from ratchet.destinations.direct import Publisher, Staged
 from ratchet.destinations.port import Destination, Owner
@@ -119,10 +121,6 @@ class Table:
         return f"{len(snapshots):,} snapshots, {len(snapshots[-1].manifests(table.io))} manifests, {stored}"
 
 
-def catalog_properties(folder: Path) -> dict[str, str]:
-    return {"type": "sql", "uri": f"sqlite:///{folder}/catalog.db", "warehouse": f"file://{folder}/t"}
-
-
 @contextmanager
 def create_table(kind: str, upkeep: bool, server: str | None = None) -> Generator[Table]:
     """Yield a table after its first commit, which creates it and is not timed."""
@@ -174,13 +172,13 @@ def report(label: str, table: Table, costs: list[float], upkeep_cost: float) -> 
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = Parser(__doc__)
     parser.add_argument("kind", choices=COMMITS)
     parser.add_argument("--commits", type=int, help="by default 1,000 for delta and 3,000 for iceberg")
-    parser.add_argument("--cycle", type=int, default=125, help="the commits between two upkeeps")
+    parser.add_count("cycle", 125, "the commits between two upkeeps")
     parser.add_argument("--upkeep", action=argparse.BooleanOptionalAction, default=True)
-    parser.add_argument("--snapshots", type=int, default=0, help="the Iceberg snapshots of the last day")
-    options = parser.parse_args()
+    parser.add_count("snapshots", 0, "the Iceberg snapshots of the last day", minimum=0)
+    options = parser.start()
     commits = options.commits or COMMITS[options.kind]
     if measure(options.kind, commits, options.cycle, options.upkeep, options.snapshots) > MAX_GROWTH:
         raise SystemExit(f"{options.kind}: the target of {MAX_GROWTH} was missed")

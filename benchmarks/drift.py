@@ -7,7 +7,6 @@ and Airflow, and so overstates the share of a whole run. The exit status is 1 if
 
 from __future__ import annotations
 
-import argparse
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -21,7 +20,8 @@ import pyarrow as pa
 from sqlalchemy import MetaData, Table
 
 from benchmarks import backlog
-from benchmarks.harness.command import HOME
+from benchmarks.harness.bench import HOME
+from benchmarks.harness.runner import Parser
 from benchmarks.workloads import wide
 from ratchet import Debezium, Json, Topic
 from ratchet.dev.stack import Stack
@@ -102,9 +102,7 @@ def writing_seconds(url: str, topic: Topic, batch: pa.RecordBatch, batches: int)
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--runs", type=int, default=11)
-    runs, costs = parser.parse_args().runs, list[float]()
+    runs, costs = Parser(__doc__, runs=11).start().runs, list[float]()
     with Stack(HOME, {"postgres"}, say=lambda _: None) as stack:
         for name, value, values, batches in workloads():
             work = Topic("bench", value=value), batch_of(values), batches

@@ -6,10 +6,8 @@ six runs at once.
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
-import shutil
 import sys
 import time
 from collections.abc import Callable
@@ -23,12 +21,12 @@ import httpx
 import psycopg
 from kafka import KafkaProducer
 from psycopg.rows import namedtuple_row
-from rich.console import Console
 from rich.table import Table
 
 # A script's own directory comes first; the package is beside it.
 sys.path[0] = str(Path(__file__).resolve().parents[1])
 
+from benchmarks.harness import runner  # noqa: E402
 from ratchet.dev.stack import CHECKOUT, Stack  # noqa: E402
 from ratchet.errors import UnknownTopic  # noqa: E402
 from ratchet.operate.migrate import migrate  # noqa: E402
@@ -216,13 +214,9 @@ def samples(line: Line, count: int, warm_up: int, beside: Runs | None = None) ->
 
 def main() -> None:
     """Measure, print, and leave the figures in .state/bench-latency/result.json."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--runs", type=int, default=10)
-    chosen = parser.parse_args()
+    chosen = runner.Parser(__doc__, runs=10).start()
     os.environ["RATCHET_PIPELINES"] = PIPELINES
-    console = Console(width=None if sys.stdout.isatty() else 120)
-    home = CHECKOUT / ".state" / "bench-latency"
-    shutil.rmtree(home, ignore_errors=True)
+    home = runner.empty_home("bench-latency")
     dags = str(CHECKOUT / "benchmarks" / "dags")
     with Stack(home, env={"RATCHET_PIPELINES": PIPELINES, "AIRFLOW__CORE__DAGS_FOLDER": dags}, lasting=True) as stack:
         migrate(stack.ledger_url, load_pipelines().values())
@@ -238,23 +232,20 @@ def main() -> None:
         submit, _ = samples(Line("submit", stack), min(2, chosen.runs), warm_up=0)
         memory = stack.peak_memory()
     engines = {"Spark Connect": connect, "Spark Connect, DataFrames": frames, "spark-submit": submit}
-    console.print(_table(engines))
+    runner.show(_table(engines))
     more = median(s.total for s in connect) - median(empty)
     each = " ".join(f"{seconds:.2f}" for seconds in empty)
-    console.print(f"three tasks that do nothing: {median(empty):.2f} s, each {each}", markup=False)
-    met = "yes" if more <= MORE_THAN_EMPTY else "NO"
-    console.print(
-        f"aim: with Spark Connect at most {MORE_THAN_EMPTY} s more; measured {more:.2f} s; met: {met}", markup=False
-    )
+    print(f"three tasks that do nothing: {median(empty):.2f} s, each {each}")
+    met = runner.verdict(more <= MORE_THAN_EMPTY)
+    print(f"aim: with Spark Connect at most {MORE_THAN_EMPTY} s more; measured {more:.2f} s; met: {met}")
     inside = ", ".join(f"{step} {seconds:.2f}" for step, seconds in steps.items())
-    console.print(f"inside a job with Spark Connect: {inside}", markup=False)
-    console.print(
+    print(f"inside a job with Spark Connect: {inside}")
+    print(
         f"{AT_ONCE} runs at once: the last was committed {at_once['wait']:.2f} s after all were prepared, "
         f"{at_once['all']:.1f} s after the first trigger"
     )
-    said = sorted(memory.items(), key=lambda item: -item[1])
-    console.print(f"peak memory in MiB: {', '.join(f'{n} {held / 2**20:,.0f}' for n, held in said)}", markup=False)
-    console.print(f"together {sum(memory.values()) / 2**20:,.0f} MiB", markup=False)
+    runner.show_memory(memory)
+    print(f"together {sum(memory.values()) / 2**20:,.0f} MiB")
     result = {
         "seconds": {name: [vars(s) for s in of] for name, of in engines.items()},
         "empty": empty,
@@ -262,7 +253,7 @@ def main() -> None:
         "burst": at_once,
         "peak_memory": memory,
     }
-    (home / "result.json").write_text(json.dumps(result, indent=2))
+    runner.save(home / "result.json", result)
 
 
 def _table(engines: dict[str, list[Sample]]) -> Table:

@@ -6,10 +6,8 @@ of destination, beside the same pipeline without one until its commit; all of th
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
-import shutil
 import sys
 import time
 from pathlib import Path
@@ -19,17 +17,17 @@ from typing import Any
 import httpx
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
-from rich.console import Console
 from rich.table import Table
 
 # A script's own directory comes first; the package is beside it.
 sys.path[0] = str(Path(__file__).resolve().parents[1])
 
+from benchmarks.backlog import create_topic  # noqa: E402
 from benchmarks.destinations.specs import CATALOG, DATABASE, HOME  # noqa: E402
+from benchmarks.harness import runner  # noqa: E402
 from benchmarks.latency import RECORDS, Line  # noqa: E402
 from ratchet.dev.stack import CHECKOUT, Stack  # noqa: E402
 from ratchet.operate.migrate import migrate  # noqa: E402
-from ratchet.source.kafka import Kafka  # noqa: E402
 from ratchet.spec.loading import load_pipelines  # noqa: E402
 
 PIPELINES = "benchmarks.destinations"
@@ -63,11 +61,8 @@ class Sent(Line):
 
 def main() -> None:
     """Measure, print, and leave the figures in .state/bench-outside/result.json."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--runs", type=int, default=10)
-    chosen = parser.parse_args()
-    home = CHECKOUT / ".state" / "bench-outside"
-    shutil.rmtree(home, ignore_errors=True)
+    chosen = runner.Parser(__doc__, runs=10).start()
+    home = runner.empty_home("bench-outside")
     os.environ.update({"RATCHET_PIPELINES": PIPELINES, HOME: str(home / "sent")})
     env = {name: os.environ[name] for name in ("RATCHET_PIPELINES", HOME)}
     env["AIRFLOW__CORE__DAGS_FOLDER"] = str(CHECKOUT / "benchmarks" / "dags")
@@ -79,9 +74,8 @@ def main() -> None:
         for line in lines:
             line.prepare()
         seconds, steps = _by_turns(lines, chosen.runs)
-    (home / "result.json").write_text(json.dumps({"seconds": seconds, "steps": steps}, indent=2))
-    console = Console(width=None if sys.stdout.isatty() else 120)
-    console.print(_table(seconds, steps))
+    runner.save(home / "result.json", {"seconds": seconds, "steps": steps})
+    runner.show(_table(seconds, steps))
 
 
 def _by_turns(lines: list[Sent], runs: int) -> tuple[dict[str, list[float]], dict[str, list[float]]]:
@@ -105,11 +99,7 @@ def _connect(stack: Stack) -> None:
     url = stack.database_url(DATABASE)
     with psycopg.connect(stack.ledger_url, autocommit=True) as conn:
         conn.execute(f"create database {DATABASE}")
-    with Kafka(stack.kafka) as kafka:
-        kafka.admin.create_topics(
-            {"topic_sent": {"num_partitions": 2, "replication_factor": 1}},
-            wait_for_metadata=True,  # pyright: ignore[reportCallIssue]: outdated stubs
-        )
+    create_topic(stack.kafka, "topic_sent", 2)
     at: dict[str, Any] = conninfo_to_dict(url)
     login = {"host": at["host"], "port": int(at["port"]), "login": at["user"], "password": at["password"]}
     catalog = {"type": "sql", "uri": url, "warehouse": f"file://{os.environ[HOME]}/warehouse"}
@@ -128,7 +118,7 @@ def _table(seconds: dict[str, list[float]], steps: dict[str, list[float]]) -> Ta
     alone = median(seconds[ALONE])
     for name, of in seconds.items():
         more = median(of) - alone
-        met = "" if name == ALONE else "yes" if more <= MORE_THAN_ALONE else "NO"
+        met = "" if name == ALONE else runner.verdict(more <= MORE_THAN_ALONE)
         each = " ".join(f"{one:.2f}" for one in of)
         step = f"{median(steps[name]):.2f}"
         table.add_row(name, str(len(of)), f"{median(of):.2f}", f"{more:.2f}", met, step, each)

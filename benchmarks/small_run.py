@@ -5,33 +5,28 @@ The figures cover all servers and tasks, less what they use when idle. They are 
 
 from __future__ import annotations
 
-import argparse
-import json
 import os
 import shutil
-import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from contextlib import closing
-from functools import partial
 from statistics import median
 
 import psycopg
 from kafka import KafkaProducer
 
-from benchmarks.end_to_end.airflow_runs import forget_dags
-from benchmarks.end_to_end.cpu import MACHINE, OTHER, CpuMeter
+from benchmarks.backlog import create_topic
+from benchmarks.end_to_end import airflow_runs
+from benchmarks.end_to_end.cpu import CpuMeter
+from benchmarks.harness.runner import Parser, save
 from benchmarks.latency import Runs
 from ratchet.dev.stack import CHECKOUT, Stack
-from ratchet.source.kafka import Kafka
 
 HOME = CHECKOUT / ".state" / "bench-small"
 PIPELINE, TRIVIAL = "small", "trivial"
 RECORDS = 100
 TARGET = 1.5
-_IDLE_SECONDS = 4
 _TIMEOUT_SECONDS = 180
 _FILES = {
     "ratchet_pipelines/__init__.py": "",
@@ -112,32 +107,20 @@ def create_stack() -> Stack:
 
 
 def _reset(stack: Stack) -> None:
-    forget_dags(stack)
-    with psycopg.connect(stack.database_url("postgres"), autocommit=True) as conn:
-        conn.execute("drop database ratchet with (force)")
-        conn.execute("create database ratchet")
-    with Kafka(stack.kafka) as kafka:
-        kafka.admin.create_topics({PIPELINE: {"num_partitions": 2, "replication_factor": 1}}, wait_for_metadata=True)  # pyright: ignore[reportCallIssue]: outdated stubs
+    airflow_runs.reset(stack)
+    create_topic(stack.kafka, PIPELINE, 2)
     env = {**os.environ, "RATCHET_LEDGER_URL": stack.ledger_url}
     subprocess.run([sys.executable, "-m", "ratchet", "migrate"], cwd=HOME, env=env, check=True)
 
 
-def _timed(stack: Stack, work: Callable[[], None]) -> tuple[dict[str, float], float]:
-    """Return the CPU seconds of each server, and the elapsed seconds."""
-    with CpuMeter(stack.pids()) as cpu:
-        started = time.monotonic()
-        work()
-        elapsed = time.monotonic() - started
-    return {name: seconds for name, seconds in cpu.seconds.items() if name not in (MACHINE, OTHER)}, elapsed
-
-
 def measure_round(stack: Stack, workload: Workload, runs: int) -> dict[str, dict[str, float]]:
     """Return each DAG's CPU seconds per run above idle, by server and in total."""
-    idle, idle_seconds = _timed(stack, partial(time.sleep, _IDLE_SECONDS))
+    idle = CpuMeter.idle(stack.pids())
     result: dict[str, dict[str, float]] = {}
     for dag in (PIPELINE, TRIVIAL):
-        used, elapsed = _timed(stack, partial(workload.run, dag, runs))
-        cost = {name: (seconds - idle[name] * elapsed / idle_seconds) / runs for name, seconds in used.items()}
+        with CpuMeter(stack.pids()) as cpu:
+            workload.run(dag, runs)
+        cost = {name: seconds / runs for name, seconds in cpu.above(idle).items()}
         result[dag] = {"total": sum(cost.values()), **cost}
         _show(dag, result[dag])
     return result
@@ -148,14 +131,9 @@ def _show(label: str, cost: dict[str, float]) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--runs", type=int, default=4, help="runs of each DAG per round")
-    options = parser.parse_args()
-    if min(options.rounds, options.runs) < 1:
-        parser.error("--rounds and --runs must be at least 1.")
-    # Without this, SIGTERM would skip the stack's shutdown.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    parser = Parser(__doc__, rounds=3)
+    parser.add_count("runs", 4, "runs of each DAG per round")
+    options = parser.start()
     with create_stack() as stack, closing(Workload(stack)) as workload:
         workload.run(PIPELINE, 2 * options.runs)
         workload.run(TRIVIAL, 1)
@@ -169,7 +147,7 @@ def main() -> None:
         _show(f"median of {dag}", cost)
     ratio = medians[PIPELINE]["total"] / medians[TRIVIAL]["total"]
     print(f"Ratio {ratio:.2f}; the target of at most {TARGET} is {'met' if ratio <= TARGET else 'missed'}.")
-    (HOME / "result.json").write_text(json.dumps({"ratio": ratio, "medians": medians, "rounds": rounds}, indent=2))
+    save(HOME / "result.json", {"ratio": ratio, "medians": medians, "rounds": rounds})
 
 
 if __name__ == "__main__":

@@ -5,7 +5,6 @@ The baseline writes the ledger, and this checkout upgrades a copy. The two comma
 
 from __future__ import annotations
 
-import argparse
 import os
 import subprocess
 import sys
@@ -17,6 +16,7 @@ from tempfile import TemporaryDirectory
 import psycopg
 from sqlalchemy import make_url
 
+from benchmarks.harness.runner import Parser
 from benchmarks.replay.baseline import export
 from ratchet.dev.stack import CHECKOUT, Stack
 
@@ -79,11 +79,9 @@ def compare(home: Path, server: str, revision: str, transactions: int, runs: int
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = Parser(__doc__, transactions=100_000, runs=7)
     parser.add_argument("--baseline", required=True, help="the git revision to compare with")
-    parser.add_argument("--transactions", type=int, default=100_000)
-    parser.add_argument("--runs", type=int, default=7)
-    options = parser.parse_args()
+    options = parser.start()
     with TemporaryDirectory(prefix="ratchet-status-") as name:
         home = Path(name)
         # When root runs the benchmark, PostgreSQL runs as another user.

@@ -6,10 +6,8 @@ Run `python -m benchmarks.stock_connect`. Times are from the trigger to the comm
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
-import shutil
 import sys
 import tempfile
 from collections import defaultdict
@@ -21,6 +19,7 @@ from statistics import median
 import psycopg
 from psycopg import sql
 
+from benchmarks.harness import runner
 from benchmarks.latency import RECORDS, Line
 from ratchet.dev.stack import CHECKOUT, Stack
 from ratchet.dev.stack.stock import make_stock
@@ -96,12 +95,10 @@ def measure(stack: Stack, dags: Path, kind: str, phases: list[str]) -> dict[str,
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--runs", type=int, default=5, help="warm runs of each pipeline")
-    parser.add_argument("--edits", type=int, default=2, help="runs after an edit")
-    options = parser.parse_args()
-    home = CHECKOUT / ".state" / "bench-stock-connect"
-    shutil.rmtree(home, ignore_errors=True)
+    parser = runner.Parser(__doc__)
+    parser.add_count("runs", 5, "warm runs of each pipeline")
+    parser.add_count("edits", 2, "runs after an edit")
+    options, home = parser.start(), runner.empty_home("bench-stock-connect")
     dags = home / "dags"
     write_project(dags)
     sys.path.append(str(dags))
@@ -120,7 +117,7 @@ def main() -> None:
         with Stack(home / "own", env=env) as stack:
             migrate(stack.ledger_url, load_pipelines().values())
             results = {kind: measure(stack, dags, kind, phases) for kind in TRANSFORMS}
-    (home / "result.json").write_text(json.dumps(results, indent=2))
+    runner.save(home / "result.json", results)
     missed = False
     for kind, seconds in results.items():
         for name, samples in seconds.items():

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import time
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from statistics import median
 
+import psutil
+import psycopg
+from psycopg import sql
+
 from benchmarks.harness.bench import Bench
+from ratchet.operate.migrate import migrate
 
 LITTLE = 1_000_000
 """Of fewer records a bench only shows that it runs."""
@@ -28,13 +35,31 @@ class Curve:
 def by_turns(bench: Bench, line: str, figures: Mapping[int, Callable[[], float]]) -> Points:
     """Measure each place on the axis as often as there are runs, by turns, after a turn each that does not count."""
     points: Points = {line: {}}
-    for number in range(bench.runs + 1):
-        for place, figure in figures.items():
-            found = figure()
+    for number in range(1 if bench.is_smoke else 0, bench.runs + 1):
+        for place in bench.sizes(list(figures), smoke=2):
+            found = figures[place]()
             if number:
                 points[line].setdefault(place, []).append(found)
                 bench.tell(f"run {number}, {line}, {place:,}: {found:,.4g}")
     return points
+
+
+@contextmanager
+def temporary_ledger(bench: Bench) -> Generator[str]:
+    """Yield the URL of an empty ledger in a database of its own."""
+    name = f"bench_{time.time_ns()}"
+    with psycopg.connect(bench.url, autocommit=True) as conn:
+        conn.execute(sql.SQL("create database {}").format(sql.Identifier(name)))
+        try:
+            migrate(url := bench.stack.database_url(name), [])
+            yield url
+        finally:
+            conn.execute(sql.SQL("drop database {} with (force)").format(sql.Identifier(name)))
+
+
+def cpu_seconds(pid: int) -> float:
+    """Return the CPU time of a process and of its children that have ended."""
+    return sum(psutil.Process(pid).cpu_times()[:4])
 
 
 def drawn(curve: Curve, points: Mapping[str, Mapping[int, Sequence[float]]]) -> str:

@@ -9,9 +9,7 @@ from psycopg import sql
 
 from benchmarks.curves.curve import LITTLE, Curve, Points
 from benchmarks.harness.bench import Bench
-from benchmarks.table import check_range
 from benchmarks.workloads.staged import Line
-from ratchet.protocol.commit import Committed, commit
 
 COMMITS, EVERY = 10_000, 1_000
 SAMPLES = 50
@@ -33,16 +31,12 @@ def measure(bench: Bench) -> Points:
         commits = COMMITS if bench.records >= LITTLE else COMMITS // 100
         every = min(EVERY, commits)
         for number in range(1, commits + 1):
-            claim = line.prepare(RECORDS, str(number))
-            started = time.monotonic()
-            done = commit(line.ledger, line.spec, claim)
-            took.append(1_000 * (time.monotonic() - started))
-            assert isinstance(done, Committed), done
+            took.append(1_000 * line.time_commit(line.prepare(RECORDS, str(number))))
             if number % every == 0 or number == SAMPLES:
                 points["a commit"][number] = took[-SAMPLES:]
                 points["the head's lookup"][number] = [_lookup(reading, line.spec.name) for _ in range(SAMPLES)]
                 bench.tell(f"{number:,} commits: the last took {took[-1]:.1f} ms")
-        check_range(bench.url, line.spec.sinks[0].name, dict.fromkeys(line.until, 0), line.until)
+        line.check_positions()
     return points
 
 

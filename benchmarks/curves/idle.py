@@ -13,10 +13,9 @@ from pathlib import Path
 import psycopg
 from psycopg import sql
 
-from benchmarks.curves.curve import LITTLE, Curve, Points
+from benchmarks.curves.curve import LITTLE, Curve, Points, cpu_seconds, temporary_ledger
 from benchmarks.harness.bench import Bench
 from ratchet.dev.stack import CHECKOUT
-from ratchet.operate.migrate import migrate
 from ratchet.source.kafka import Kafka
 
 PIPELINES = (10, 100, 1_000)
@@ -69,23 +68,15 @@ _LINES = """
 def measure(bench: Bench) -> Points:
     """Milliseconds of CPU in a minute: of the tasks without what Airflow needs for them, of PostgreSQL, of Kafka."""
     points: Points = {"tasks": {}, "PostgreSQL": {}, "Kafka": {}}
-    for number in PIPELINES if bench.records >= LITTLE else (2, 4):
+    for number in PIPELINES if bench.records >= LITTLE else bench.sizes((2, 4)):
         stamp = f"{time.time_ns() // 10**6}"
         names, topics = [f"p{n}" for n in range(number)], [f"idle_{stamp}_{n}" for n in range(number)]
-        with (
-            psycopg.connect(bench.url, autocommit=True) as conn,
-            Kafka(bench.stack.kafka) as brokers,
-            tempfile.TemporaryDirectory() as home,
-        ):
-            database = sql.Identifier(f"bench_idle_{stamp}")
-            conn.execute(sql.SQL("create database {}").format(database))
+        with temporary_ledger(bench) as url, Kafka(bench.stack.kafka) as brokers, tempfile.TemporaryDirectory() as home:
             brokers.admin.create_topics(
                 {topic: {"num_partitions": 1, "replication_factor": 1} for topic in topics},
                 wait_for_metadata=True,  # pyright: ignore[reportCallIssue]: outdated stubs
             )
             try:
-                url = bench.stack.database_url(f"bench_idle_{stamp}")
-                migrate(url, [])
                 ids = {found["name"]: str(found["topic_id"]) for found in brokers.admin.describe_topics(topics)}
                 with psycopg.connect(url, autocommit=True) as lines:
                     given = {"names": names, "topics": topics, "ids": [ids[topic] for topic in topics]}
@@ -99,7 +90,6 @@ def measure(bench: Bench) -> Points:
                 bench.tell(f"{number:,} pipelines: { ({line: of[number][-1] for line, of in points.items()}) }")
             finally:
                 brokers.admin.delete_topics(topics)
-                conn.execute(sql.SQL("drop database {} with (force)").format(database))
     return points
 
 
@@ -122,21 +112,15 @@ def _write(home: Path, url: str, kafka: dict[str, str], names: list[str], topics
 def _minute(bench: Bench, env: dict[str, str]) -> dict[str, float]:
     """Seconds of CPU that a run of the DAG costs."""
     pids = bench.stack.pids()
-    before = {line: _cpu(pids[name]) for line, name in (("PostgreSQL", "postgres"), ("Kafka", "kafka"))}
+    before = {line: cpu_seconds(pids[name]) for line, name in (("PostgreSQL", "postgres"), ("Kafka", "kafka"))}
     tasks, seconds, part = 1, 0.0, 0
     while part < tasks:
         command = [sys.executable, "-c", _TASK, str(part)]
         done = subprocess.run(command, env=env, cwd=CHECKOUT, capture_output=True, text=True, check=True)
         count, took = done.stdout.split()[-2:]
         tasks, seconds, part = int(count), seconds + float(took), part + 1
-    after = {line: _cpu(pids[name]) for line, name in (("PostgreSQL", "postgres"), ("Kafka", "kafka"))}
+    after = {line: cpu_seconds(pids[name]) for line, name in (("PostgreSQL", "postgres"), ("Kafka", "kafka"))}
     return {"tasks": seconds, **{line: after[line] - before[line] for line in after}}
-
-
-def _cpu(pid: int) -> float:
-    """Seconds of a process and of those of its children that have ended."""
-    parts = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return sum(map(int, parts[11:15])) / os.sysconf("SC_CLK_TCK")
 
 
 CURVE = Curve(

@@ -59,7 +59,7 @@ def live(bench: Bench) -> Figures:
             line.commit("first")
             for place in TRANSACTIONS if bench.records >= LITTLE else TRANSACTIONS[:2]:
                 line.lengthen(place, share)
-                for number in range(SAMPLES):
+                for number in bench.sizes(range(SAMPLES)):
                     _note(found, title, place, line, line.commit(f"{place}-{number}"))
                 bench.tell(f"{title}, {place:,} transactions before: {_said(found, title, place)}")
             _end(bench, line)
@@ -77,7 +77,7 @@ def revised(bench: Bench) -> Figures:
                 line.lengthen(place // 2, HOT)
                 line.commit("middle")
                 line.lengthen(place, HOT)
-                for number in range(1, SAMPLES + 1):
+                for number in bench.sizes(range(1, SAMPLES + 1), smoke=2):
                     _note(found, title, place, line, line.commit("middle", number))
                 bench.tell(f"{title}, {place:,} deltas of each key: {_said(found, title, place)}")
                 _end(bench, line)

@@ -58,7 +58,7 @@ def _measured(bench: Bench) -> tuple[Points, Points]:
                 with looked_at(line.ledger) as looked:
                     step()
                 seen.setdefault(name, {})[size] = [looked.rows]
-            for _ in range(SAMPLES):
+            for _ in bench.sizes(range(SAMPLES)):
                 for name, step in _steps(line, next(runs), size):
                     started = time.monotonic()
                     step()

@@ -10,11 +10,10 @@ from psycopg import sql
 
 from benchmarks.curves.curve import LITTLE, Curve, Points
 from benchmarks.harness.bench import Bench
-from benchmarks.table import check_range, checkpoint, empty
+from benchmarks.table import checkpoint, empty
 from benchmarks.workloads.staged import Line
 from ratchet.ledger.work import Claim, Run
 from ratchet.protocol.claims import settle
-from ratchet.protocol.commit import Committed, commit
 
 TRANSACTIONS, EVERY = 1_000, 250
 SAMPLES = 20
@@ -38,14 +37,13 @@ def measure(bench: Bench) -> Points:
                 bench.tell(f"{done:,} revisions: {points['a transaction'][done][0]:.1f} ms and so on")
             if done < transactions:
                 _commit(line, line.revise(str(order[done])), str(order[done]), 1)
-        check_range(bench.url, line.spec.sinks[0].name, dict.fromkeys(line.until, 0), line.until)
+        line.check_positions()
         empty(bench.url, line.rows)
     return points
 
 
 def _commit(line: Line, claim: Claim, run_id: str, clear_number: int = 0) -> None:
-    done = commit(line.ledger, line.spec, claim)
-    assert isinstance(done, Committed), done
+    line.time_commit(claim)
     settle(line.ledger, line.spec, Run(line.spec.name, run_id, clear_number), succeeded=True)
 
 

@@ -6,19 +6,17 @@ import asyncio
 import os
 import random
 import time
-from pathlib import Path
 from statistics import median, quantiles
 
 import psycopg
 from psycopg import sql
 
-from benchmarks.curves.curve import LITTLE, Curve, Points
+from benchmarks.curves.curve import LITTLE, Curve, Points, cpu_seconds, temporary_ledger
 from benchmarks.harness.bench import Bench
 from ratchet.airflow.trigger import TurnTrigger
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, move_head, read_transaction
-from ratchet.operate.migrate import migrate
 
 PIPELINES = (10, 100, 1_000)
 WAITS = 2_000
@@ -45,16 +43,10 @@ def measure(bench: Bench) -> Points:
     points: Points = {name: {} for name in names}
     pipelines, waits, seconds, moves = (PIPELINES, WAITS, IDLE_SECONDS, MOVES)
     if bench.records < LITTLE:
-        pipelines, waits, seconds, moves = (2, 4), 20, 2, 8
+        pipelines, waits, seconds, moves = bench.sizes((2, 4)), 20, 2, 8
     for number in pipelines:
-        name = f"bench_waiting_{time.time_ns()}"
-        with psycopg.connect(bench.url, autocommit=True) as conn:
-            conn.execute(sql.SQL("create database {}").format(sql.Identifier(name)))
-            try:
-                url = bench.stack.database_url(name)
-                took, cpu = asyncio.run(_measure(bench, url, number, waits // number, seconds, moves))
-            finally:
-                conn.execute(sql.SQL("drop database {} with (force)").format(sql.Identifier(name)))
+        with temporary_ledger(bench) as url:
+            took, cpu = asyncio.run(_measure(bench, url, number, waits // number, seconds, moves))
         for line, figure in zip(names, (median(took), quantiles(took, n=20)[-1], cpu), strict=True):
             points[line][number] = [figure]
     return points
@@ -63,7 +55,6 @@ def measure(bench: Bench) -> Points:
 async def _measure(
     bench: Bench, url: str, pipelines: int, each: int, seconds: int, moves: int
 ) -> tuple[list[float], float]:
-    migrate(url, [])
     with psycopg.connect(url, autocommit=True) as conn:
         conn.execute(sql.SQL(_LINES).format(each=sql.Literal(each), pipelines=sql.Literal(pipelines)))
     os.environ[f"AIRFLOW_CONN_{CONNECTION.upper()}"] = url
@@ -81,13 +72,13 @@ async def _measure(
     # Until all have been looked at once.
     await asyncio.sleep(5)
     (session,) = _sessions(url)
-    began, cpu = time.thread_time(), _cpu(session)
+    began, cpu = time.thread_time(), cpu_seconds(session)
     await asyncio.sleep(seconds)
-    idle = (time.thread_time() - began + _cpu(session) - cpu) * 60 / seconds
+    idle = (time.thread_time() - began + cpu_seconds(session) - cpu) * 60 / seconds
     bench.tell(f"{len(tasks):,} commits of {pipelines:,} pipelines wait: CPU of a minute {idle:.2f} s, 1 connection")
     heads, took = dict.fromkeys((f"line_{n}" for n in range(1, pipelines + 1)), 0), []
     chance = random.Random(1)
-    began, cpu = time.thread_time(), _cpu(session)
+    began, cpu = time.thread_time(), cpu_seconds(session)
     with Ledger(url) as ledger:
         for _ in range(moves):
             pipeline = chance.choice([line for line, head in heads.items() if head < each])
@@ -96,7 +87,7 @@ async def _measure(
             at = await asyncio.wait_for(woken[pipeline, heads[pipeline] + 1], 60)
             took.append(1_000 * (at - moved))
             await asyncio.sleep(EVERY_SECONDS * chance.random())
-    cost = (time.thread_time() - began + _cpu(session) - cpu) / moves
+    cost = (time.thread_time() - began + cpu_seconds(session) - cpu) / moves
     bench.tell(f"{moves} moves: {1_000 * cost:.1f} ms of CPU each, {median(took):.1f} ms from a move to its event")
     assert _sessions(url) == [session]
     for task in tasks:
@@ -117,12 +108,6 @@ def _sessions(url: str) -> list[int]:
     query = "select pid from pg_stat_activity where datname = current_database() and application_name = 'ratchet wait'"
     with psycopg.connect(url) as conn:
         return [pid for (pid,) in conn.execute(query)]
-
-
-def _cpu(pid: int) -> float:
-    """Seconds of a process."""
-    parts = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(parts[11]) + int(parts[12])) / os.sysconf("SC_CLK_TCK")
 
 
 CURVE = Curve("2,000 commits that wait", "pipelines", "ms", frozenset({"postgres"}), measure)

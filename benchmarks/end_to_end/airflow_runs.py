@@ -71,10 +71,14 @@ def write_project(folder: Path, workloads: Iterable[Workload], records: int) -> 
     }
 
 
-def forget_dags(stack: Stack) -> None:
-    """Delete an earlier benchmark's DAGs, runs and task logs. Call this before the scheduler starts."""
-    with psycopg.connect(stack.database_url("airflow")) as conn:
-        conn.execute("truncate dag, dag_run cascade")
+def reset(stack: Stack) -> None:
+    """Delete an earlier benchmark's ledger, tables, DAGs and task logs. Call this before the scheduler starts."""
+    with psycopg.connect(stack.database_url("postgres"), autocommit=True) as conn:
+        conn.execute("drop database ratchet with (force)")
+        conn.execute("create database ratchet")
+    if "airflow" in stack.servers:
+        with psycopg.connect(stack.database_url("airflow")) as conn:
+            conn.execute("truncate dag, dag_run cascade")
     shutil.rmtree(stack.home / "airflow" / "logs", ignore_errors=True)
 
 

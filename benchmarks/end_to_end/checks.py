@@ -15,6 +15,7 @@ import pyarrow.compute as pc
 from psycopg import sql
 
 from benchmarks.backlog import ACCOUNTS, COLUMNS, KINDS, Backlog, account
+from benchmarks.table import check_same
 from benchmarks.workloads import wide
 from ratchet import Json
 from ratchet.formats.port import Use
@@ -54,6 +55,16 @@ def check_table(url: str, table: str, backlog: Backlog) -> None:
         _compare(table, conn.execute(query).fetchone(), backlog)
         if is_wide:
             _check_sample(conn, table, backlog)
+
+
+def check_totals(url: str, table: str, backlog: Backlog) -> None:
+    """Raise StageMismatch unless the table holds the backlog's sum and count for each account."""
+    sums, counts = np.zeros((2, ACCOUNTS), np.int64)
+    for _, accounts, _, scores in map(backlog.fields, backlog.chunks()):
+        sums += np.bincount(accounts, weights=scores, minlength=ACCOUNTS).astype(np.int64)
+        counts += np.bincount(accounts, minlength=ACCOUNTS)
+    expected = [(account(n), int(sums[n]), int(counts[n])) for n in range(ACCOUNTS) if counts[n]]
+    check_same(url, table, ("account", "score_sum", "n"), expected)
 
 
 def check_topic(topic: str, backlog: Backlog) -> None:

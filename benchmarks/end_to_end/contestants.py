@@ -12,7 +12,7 @@ from typing import LiteralString
 import psycopg
 from psycopg import sql
 
-from benchmarks.backlog import CAP, PARTITIONS, Backlog
+from benchmarks.backlog import CAP, PARTITIONS, Backlog, create_topic
 from benchmarks.drain import Drain
 from benchmarks.end_to_end import airflow_runs, checks, flink, memory
 from benchmarks.end_to_end.cpu import CpuMeter
@@ -24,7 +24,6 @@ from benchmarks.harness.bench import Bench
 from benchmarks.streaming import APPENDED, STAGING
 from benchmarks.table import PLAIN_COLUMNS, append, checkpoint, make, renew, spec_of
 from benchmarks.workloads import wide
-from benchmarks.workloads.threaded.accumulate import check_totals
 from ratchet import Pipeline
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.deletion.drop import drop
@@ -105,7 +104,7 @@ class Contest(Bench):
         topic = OUTPUT_PREFIX + spec.name
         is_source = spec.source.name == topic
         if is_source or workload.name in _KAFKA_WORKLOADS:
-            self._create_topic(topic)
+            create_topic(self.stack.kafka, topic, PARTITIONS)
         lakes.empty(airflow_runs.LAKES)
         renew(self.url, spec)
         measurements: list[Measurement] = []
@@ -172,7 +171,7 @@ class Contest(Bench):
         if workload.name in _KAFKA_WORKLOADS:
             # Spark's cached producers keep asking for their topics, so these stay until the workload ends.
             topic = f"{OUTPUT_PREFIX}{time.time_ns()}"
-            self._create_topic(topic)
+            create_topic(self.stack.kafka, topic, PARTITIONS)
             with cpu:
                 seconds = self.driver.send(backlog, "kafka", topic)
             checks.check_topic(topic, backlog)
@@ -200,10 +199,8 @@ class Contest(Bench):
         lakes.empty(airflow_runs.LAKES)
 
     def _check_table(self, workload: Workload, table: str, backlog: Backlog) -> None:
-        if workload.name == "accumulate":
-            check_totals(self, table, backlog)
-        else:
-            checks.check_table(self.url, table, backlog)
+        check = checks.check_totals if workload.name == "accumulate" else checks.check_table
+        check(self.url, table, backlog)
 
     def drop_pipeline(self, spec: Pipeline) -> None:
         """Drop the tables at once, so that autovacuum does not process them during the next turn."""
@@ -213,11 +210,6 @@ class Contest(Bench):
     def _execute(self, statement: LiteralString, *tables: str) -> None:
         with psycopg.connect(self.url) as conn:
             conn.execute(sql.SQL(statement).format(*map(sql.Identifier, tables)))
-
-    def _create_topic(self, topic: str) -> None:
-        with Kafka(self.stack.kafka) as client:
-            settings = {"num_partitions": PARTITIONS, "replication_factor": 1}
-            client.admin.create_topics({topic: settings}, wait_for_metadata=True)  # pyright: ignore[reportCallIssue]: outdated stubs
 
     def delete_output_topics(self) -> None:
         with Kafka(self.stack.kafka) as client:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -10,7 +11,7 @@ import psutil
 
 MACHINE, OTHER = "machine", "other"
 _SPARK, _SPARK_PYTHON = "connect", "spark-python"
-_SAMPLE_SECONDS = 1.0
+_SAMPLE_SECONDS, _IDLE_SECONDS = 1.0, 4
 
 
 class CpuMeter:
@@ -27,13 +28,32 @@ class CpuMeter:
         self._stopped = threading.Event()
         self._sampler = threading.Thread(target=self._sample, daemon=True)
         self.seconds: dict[str, float] = {}
+        self.elapsed = self.own = 0.0
+        """The duration, and the CPU seconds of this process."""
+
+    @classmethod
+    def idle(cls, pids: Mapping[str, int]) -> CpuMeter:
+        """Measure the servers while they have no work."""
+        with cls(pids) as meter:
+            time.sleep(_IDLE_SECONDS)
+        return meter
+
+    @property
+    def servers(self) -> dict[str, float]:
+        return {group: seconds for group, seconds in self.seconds.items() if group not in (MACHINE, OTHER)}
+
+    def above(self, idle: CpuMeter) -> dict[str, float]:
+        """Return each server's CPU seconds, less what it would have used without work."""
+        return {name: used - idle.seconds[name] * self.elapsed / idle.elapsed for name, used in self.servers.items()}
 
     def __enter__(self) -> CpuMeter:
         self._before = self._totals()
         self._sampler.start()
+        self._started = time.monotonic(), time.process_time()
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.elapsed, self.own = time.monotonic() - self._started[0], time.process_time() - self._started[1]
         self._stopped.set()
         self._sampler.join()
         used = {group: total - self._before[group] for group, total in self._totals().items()}

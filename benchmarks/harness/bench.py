@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from argparse import Namespace
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import cached_property
 from statistics import median
-from typing import Literal, Self
+from typing import Any, Literal, Self
 
 from benchmarks.backlog import Backlog, Form
-from benchmarks.streaming import Streaming, Writer
+from benchmarks.harness.runner import Parser
+from benchmarks.streaming import Streaming
 from ratchet.dev.stack import CHECKOUT, Stack, prerequisites
 
+HOME = CHECKOUT / ".state" / "bench"
+"""The servers and results of `make bench-threads` and `make curves`."""
 WARM_RECORDS = 500_000
 """The backlog over which contestants are warmed, and batch sizes chosen."""
-BATCH_SIZES: dict[Writer, tuple[int, ...]] = {"copy": (10_000, 50_000, 200_000)}
 
 Figures = dict[str, list[float]]
 """{contestant: the figure of each run}: seconds, or what the work's `unit` says."""
@@ -44,8 +47,11 @@ class Aim:
             return mine - other
         return other / mine if self.what == "times as fast as" else mine / other
 
-    def is_met(self, value: float) -> bool:
-        return value >= self.bound if self.what == "times as fast as" else value <= self.bound
+    def evaluate(self, figures: Figures) -> dict[str, Any]:
+        """Return the aim's entry in result.json."""
+        value = self.value(figures)
+        is_met = value >= self.bound if self.what == "times as fast as" else value <= self.bound
+        return {"aim": str(self), "value": value, "is_met": is_met}
 
     def __str__(self) -> str:
         bound = f"{'≥' if self.what == 'times as fast as' else '≤'} {self.bound:g}"
@@ -66,12 +72,15 @@ class Work:
 class Bench:
     """The servers and what uses them, each made when a work first asks for it; a context manager that ends that."""
 
-    def __init__(self, stack: Stack, records: int, runs: int, tell: Callable[[str], None]):
-        self.stack, self.records, self.runs, self.tell = stack, records, runs, tell
+    def __init__(self, stack: Stack, options: Namespace):
+        self.stack = stack
+        self.records: int = options.records
+        self.runs: int = options.runs
+        self.is_smoke: bool = options.smoke
         self.notes: dict[str, object] = {}
         """What else was seen, for the result's file."""
         self._guests = ExitStack()
-        self._sizes: dict[Writer, int] = {}
+        self._has_warmed_up = False
         self._backlogs: dict[tuple[int, int, Form], Backlog] = {}
 
     def __enter__(self) -> Self:
@@ -84,6 +93,13 @@ class Bench:
     def url(self) -> str:
         """The ledger's, which is that of every table."""
         return self.stack.ledger_url
+
+    def tell(self, line: str) -> None:
+        print(line, flush=True)
+
+    def sizes(self, sizes: Sequence[int], smoke: int = 1) -> Sequence[int]:
+        """Return the sizes to measure, of which a smoke run takes only the first `smoke`."""
+        return sizes[:smoke] if self.is_smoke else sizes
 
     def backlog(self, records: int, times: int = 1, form: Form = "json") -> Backlog:
         """So many different records, `times` times, waiting."""
@@ -100,17 +116,6 @@ class Bench:
         home = self.stack.home
         return self._guests.enter_context(Streaming(jars, prerequisites.java(), home, self.stack.kafka, self.url))
 
-    def batch_size(self, writer: Writer) -> int:
-        """The best of BATCH_SIZES, chosen once, over a small backlog and outside the measured runs."""
-        if writer not in self._sizes:
-            small = self.backlog(WARM_RECORDS)
-            self.driver.append(small, writer, BATCH_SIZES[writer][0])
-            took = {size: self.driver.append(small, writer, size)[-1] for size in BATCH_SIZES[writer]}
-            self._sizes[writer] = min(took, key=lambda size: took[size])
-            self.tell(f"Structured Streaming, {writer}: batches of {self._sizes[writer]:,} are the best of {took}")
-            self.notes[f"batch size, {writer}"] = self._sizes[writer]
-        return self._sizes[writer]
-
     def alternate(self, backlog: Backlog, contestants: Sequence[Contestant], warm: Backlog | None = None) -> Figures:
         """Every contestant in turn, as often as there are runs, after a turn each over a small backlog, or `warm`.
 
@@ -118,7 +123,10 @@ class Bench:
         """
         warm = warm or self.backlog(min(WARM_RECORDS, backlog.part), backlog.times, backlog.form)
         for contestant in contestants:
-            contestant(warm)
+            # One warm-up turn is enough to show that warming up works.
+            if not (self.is_smoke and self._has_warmed_up):
+                contestant(warm)
+            self._has_warmed_up = True
         seconds: Figures = {}
         for number in range(self.runs):
             for contestant in contestants[:: -1 if number % 2 else 1]:
@@ -126,3 +134,18 @@ class Bench:
                     seconds.setdefault(name, []).append(took)
                     self.tell(f"run {number + 1}, {name}: {took:.3f} s")
         return seconds
+
+
+def bench_parser(description: str | None, records: int = 4_000_000) -> Parser:
+    """Return a parser of the options that a Bench needs."""
+    parser = Parser(description, records=records, runs=3)
+    parser.add_argument("--smoke", action="store_true", help="only check that it runs: skip warm-ups and most sizes")
+    return parser
+
+
+@contextmanager
+def start_bench(options: Namespace, servers: Iterable[frozenset[str]]) -> Generator[Bench]:
+    """Start all the servers that the selected workloads need, in HOME."""
+    with Stack(HOME, frozenset[str]().union(*servers), lasting=not options.smoke) as stack:
+        with Bench(stack, options) as bench:
+            yield bench

@@ -6,23 +6,20 @@ memory of a Spark worker. The figures are saved in .state/bench-mirror/result.js
 
 from __future__ import annotations
 
-import argparse
-import json
 import shutil
-import signal
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from pathlib import Path
 from statistics import median
 from uuid import uuid4
 
-import psutil
 import psycopg
 from confluent_kafka import Producer
 from psycopg import sql
 
-from benchmarks.end_to_end.cpu import MACHINE, OTHER, CpuMeter
+from benchmarks.end_to_end import memory
+from benchmarks.end_to_end.cpu import CpuMeter
+from benchmarks.harness.runner import Parser, save
 from benchmarks.latency import Runs
 from benchmarks.mirror.pipelines.tables import ROUTED, SEPARATE, TABLES
 from ratchet import Pipeline
@@ -45,7 +42,7 @@ HOME = CHECKOUT / ".state" / "bench-mirror"
 RECORDS = 100
 """Per table and small commit."""
 TARGET_RATIO, TARGET_MIB = 0.1, 600
-_IDLE_SECONDS, _TIMEOUT_SECONDS = 4, 600
+_TIMEOUT_SECONDS = 600
 _ENV = {
     "RATCHET_PIPELINES": "benchmarks.mirror.pipelines",
     "AIRFLOW__CORE__EXECUTOR": "LocalExecutor",
@@ -80,24 +77,18 @@ class Workload:
 
     def load(self, specs: Sequence[Pipeline]) -> float:
         """Run each pipeline once, check its tables, and return the CPU seconds above idle."""
-        idle, idle_seconds = self._timed(partial(time.sleep, _IDLE_SECONDS))
-        run = self._run_dag if self._dags else self._run_here
-        used, elapsed = self._timed(lambda: [run(spec) for spec in specs])
+        idle, run = CpuMeter.idle(self._stack.pids()), self._run_dag if self._dags else self._run_here
+        with CpuMeter(self._stack.pids()) as cpu:
+            for spec in specs:
+                run(spec)
         expected = [(key, key * self._version) for key in range(self._rows)]
         with psycopg.connect(self._stack.ledger_url) as conn:
             for sink in (sink for spec in specs for sink in spec.sinks):
                 query = sql.SQL("select id, amount from {} order by id").format(sql.Identifier(*sink.table))
                 if conn.execute(query).fetchall() != expected:
                     raise SystemExit(f"Table {sink.name} differs from its topic.")
-        return used - idle * elapsed / idle_seconds
-
-    def _timed(self, work: Callable[[], object]) -> tuple[float, float]:
-        with CpuMeter(self._stack.pids()) as cpu:
-            started, own = time.monotonic(), time.process_time()
-            work()
-            elapsed, own = time.monotonic() - started, time.process_time() - own
-        servers = sum(seconds for name, seconds in cpu.seconds.items() if name not in (MACHINE, OTHER))
-        return servers + (0 if self._dags else own), elapsed
+        own = 0 if self._dags else cpu.own - idle.own * cpu.elapsed / idle.elapsed
+        return own + sum(cpu.above(idle).values())
 
     def _run_dag(self, spec: Pipeline) -> None:
         self._dags[spec.name].trigger()
@@ -128,23 +119,14 @@ class Workload:
             settle(ledger, spec, run, succeeded=True)
 
 
-def _worker_peak_mib(stack: Stack) -> int:
-    workers = psutil.Process(stack.pids()["connect"]).children(recursive=True)
-    lines = (line for each in workers for line in Path(f"/proc/{each.pid}/status").read_text().splitlines())
-    return max(int(line.split()[1]) for line in lines if line.startswith("VmHWM")) // 1024
-
-
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--pipelines", type=int, default=50, help="run only this many of the 50, and extrapolate")
-    parser.add_argument("--backlog", type=int, default=20_000, help="records per table in the last commit")
+    parser = Parser(__doc__, rounds=3)
+    parser.add_count("pipelines", 50, "run only this many of the 50, and extrapolate")
+    parser.add_count("backlog", 20_000, "records per table in the last commit", minimum=RECORDS)
     parser.add_argument("--without-airflow", action="store_true", help="do the tasks' work in this process")
-    options = parser.parse_args()
-    if options.rounds < 1 or not 1 <= options.pipelines <= 50 or not RECORDS <= options.backlog <= 20_000:
-        parser.error(f"Use at least 1 round, 1 to 50 pipelines, and a backlog of {RECORDS} to 20000.")
-    # Without this, SIGTERM would skip the stack's shutdown.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    options = parser.start()
+    if options.pipelines > 50 or options.backlog > 20_000:
+        parser.error("--pipelines must be at most 50, and --backlog at most 20000.")
     shutil.rmtree(HOME, ignore_errors=True)
     separate = SEPARATE[: options.pipelines]
     with Stack(HOME, {"postgres", "kafka", "connect"}) if options.without_airflow else Stack(HOME, env=_ENV) as stack:
@@ -156,12 +138,12 @@ def main() -> None:
             print(f"Round {number or '0 (warm-up)'}: routes {routed:.1f}, 50 pipelines {apart:.1f} CPU s", flush=True)
             rounds += [(routed, apart)] if number else []
         workload.produce(options.backlog)
-        backlog_seconds, peak = workload.load([ROUTED]), _worker_peak_mib(stack)
+        backlog_seconds, peak = workload.load([ROUTED]), memory.read_peak(stack)
     ratio = median(routed / apart for routed, apart in rounds)
     print(f"Ratio {ratio:.3f}; the target with Airflow is at most {TARGET_RATIO}.")
     print(f"Largest worker {peak} MiB; the target is at most {TARGET_MIB}.")
     result = {"ratio": ratio, "worker_mib": peak, "rounds": rounds, "backlog_seconds": backlog_seconds}
-    (HOME / "result.json").write_text(json.dumps({**result, "options": vars(options)}, indent=2))
+    save(HOME / "result.json", {**result, "options": vars(options)})
 
 
 if __name__ == "__main__":

@@ -5,21 +5,18 @@
 
 from __future__ import annotations
 
-import argparse
-import shutil
-import signal
 import time
 from statistics import median
 from typing import Any
 
 import psycopg
 
+from benchmarks.harness.runner import Parser, empty_home
 from benchmarks.readers.history import CUSTOMERS, INDEXES, SPEC, History
-from ratchet.dev.stack import CHECKOUT, Stack
+from ratchet.dev.stack import Stack
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
 
-HOME = CHECKOUT / ".state" / "bench-readers"
 LARGE, SMALL = 100_000, 1_000
 """The records in a transaction of the history, and in the one that the incremental model reads."""
 QUERIES = {
@@ -108,13 +105,10 @@ def _measure(history: History, readers: Readers, records: int, runs: int) -> Non
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.readers", description=__doc__)
+    parser = Parser(__doc__, runs=3)
     parser.add_argument("--records", type=int, nargs="+", default=[1_000_000, 10_000_000])
-    parser.add_argument("--runs", type=int, default=3)
-    options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    shutil.rmtree(HOME, ignore_errors=True)
-    with Stack(HOME, {"postgres"}, lasting=True) as stack:
+    options = parser.start()
+    with Stack(empty_home("bench-readers"), {"postgres"}, lasting=True) as stack:
         migrate(stack.ledger_url, [SPEC])
         with Ledger(stack.ledger_url) as ledger, psycopg.connect(stack.ledger_url, autocommit=True) as conn:
             history, readers = History(ledger), Readers(conn)

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import argparse
-import json
-import signal
 from pathlib import Path
 
 from benchmarks.backlog import PARTITIONS
+from benchmarks.harness.runner import Parser, save
 from benchmarks.replay import baseline, measurements
 from benchmarks.replay.deployment import HOME, Deployment
 
@@ -23,15 +22,12 @@ TARGETS = {
 
 def main() -> None:
     options = _parse_arguments()
-    # Without this, SIGTERM would skip the stack's shutdown and leave Airflow's workers running.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     checkout = baseline.export(options.baseline, HOME / "baseline") if options.baseline else None
     deployment, results = Deployment(is_dated=options.dated), dict[str, dict[str, float]]()
 
     def record(work: str, seconds: dict[str, float]) -> None:
         results[work] = seconds
-        output = Path(options.output or HOME / f"{'-'.join(options.works)}.json")
-        output.write_text(json.dumps({**vars(options), "seconds": results}, indent=2))
+        save(Path(options.output or HOME / f"{'-'.join(options.works)}.json"), {**vars(options), "seconds": results})
         first, second, target = TARGETS[work]
         if first in seconds:
             figures = f"{first} {seconds[first]:.1f} s / {second} {seconds[second]:.1f} s"
@@ -67,19 +63,16 @@ def _prepare(deployment: Deployment, work: str, options: argparse.Namespace) -> 
 
 
 def _parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.replay", description=__doc__)
+    parser = Parser(__doc__)
     parser.add_argument("works", nargs="+", choices=list(TARGETS), help="see docs/performance.md")
-    parser.add_argument("--records", type=int, default=8_000_000, help="the size of large and kept")
-    parser.add_argument("--keys", type=int, default=2_000_000, help="the size of upsert")
-    parser.add_argument("--transactions", type=int, default=200, help="the size of small, and of the short history")
-    parser.add_argument("--runs", type=int, default=3, help="the runs behind each median; history runs once")
+    parser.add_count("records", 8_000_000, "the size of large and kept", minimum=PARTITIONS)
+    parser.add_count("keys", 2_000_000, "the size of upsert", minimum=PARTITIONS)
+    parser.add_count("transactions", 200, "the size of small, and of the short history")
+    parser.add_count("runs", 3, "the runs behind each median; history runs once")
     parser.add_argument("--baseline", help="a git revision to compare the replays with")
     parser.add_argument("--dated", action="store_true", help="add a timestamp column, whose dates replays report")
     parser.add_argument("--output", help="another file for the results")
-    options = parser.parse_args()
-    for name, minimum in {"records": PARTITIONS, "keys": PARTITIONS, "transactions": 1, "runs": 1}.items():
-        if getattr(options, name) < minimum:
-            parser.error(f"--{name} must be at least {minimum}.")
+    options = parser.start()
     if options.baseline and set(options.works) == {"history"}:
         parser.error("--baseline does not apply to history.")
     return options

@@ -12,9 +12,11 @@ from typing import Any
 
 from ratchet.dev.stack import CHECKOUT
 
+_RUNNER = "benchmarks/harness/runner.py"
+
 
 def export(revision: str, folder: Path, *benchmarks: str) -> Path:
-    """Replace `folder` with a checkout of the revision, plus this benchmark and the named ones."""
+    """Replace `folder` with a checkout of the revision, plus the runner, this benchmark and the named ones."""
     archive = subprocess.run(["git", "archive", revision], cwd=CHECKOUT, stdout=subprocess.PIPE)
     if archive.returncode:
         raise SystemExit(f"git cannot export {revision}. Check the revision, and fetch the full history.")
@@ -23,6 +25,8 @@ def export(revision: str, folder: Path, *benchmarks: str) -> Path:
     subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
     for name in ("replay", *benchmarks):
         shutil.copytree(CHECKOUT / "benchmarks" / name, folder / "benchmarks" / name, dirs_exist_ok=True)
+    (folder / _RUNNER).parent.mkdir(exist_ok=True)
+    shutil.copy(CHECKOUT / _RUNNER, folder / _RUNNER)
     (folder / ".jars").symlink_to(CHECKOUT / ".jars")
     return folder
 

@@ -19,7 +19,6 @@ from ratchet import Json, Topic
 from ratchet.errors import StageMismatch
 from ratchet.ledger.work import Claim, OffsetRange, Run, SliceWork
 from ratchet.protocol.claims import settle
-from ratchet.protocol.commit import Committed, commit
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.parts import DeclaredSink
@@ -55,7 +54,7 @@ class KeyedLine(Line):
     def __init__(self, ledger_url: str, name: str, sink: DeclaredSink, keys: int, deletes: bool = False):
         topic = Topic(name, key="k string", value=Json("z int, a bigint, at bigint"))
         super().__init__(ledger_url, name, topic, sink)
-        self._url, self._keys, self._deletes = ledger_url, keys, deletes
+        self._keys, self._deletes = keys, deletes
         self.rows_read, self.rows_locked, self.locked = 0, 0, 0.0
         """Rows that the last commit has read of the sink's tables, how many of them under the commit lock, and the
         milliseconds for which it held that."""
@@ -113,10 +112,7 @@ class KeyedLine(Line):
 
     def _committed(self, claim: Claim, run_id: str, clear_number: int) -> float:
         self.rows_read, self.rows_locked, self.locked = 0, 0, 0.0
-        started = time.monotonic()
-        done = commit(self.ledger, self.spec, claim)
-        took = 1_000 * (time.monotonic() - started)
-        assert isinstance(done, Committed), done
+        took = 1_000 * self.time_commit(claim)
         found = self.rows_read, self.rows_locked, self.locked
         settle(self.ledger, self.spec, Run(self.spec.name, run_id, clear_number), succeeded=True)
         self.rows_read, self.rows_locked, self.locked = found

@@ -5,6 +5,7 @@ Everything else is the project's own: begin, tries, writers and votes. A writer 
 
 from __future__ import annotations
 
+import time
 from typing import Self
 
 import psycopg
@@ -12,7 +13,7 @@ from psycopg import sql
 from sqlalchemy import Connection
 
 from benchmarks.backlog import COLUMNS, PARTITIONS
-from benchmarks.table import SLICE, append, renew
+from benchmarks.table import SLICE, append, check_range, renew
 from ratchet import Json, Pipeline, Topic
 from ratchet.ledger import writers
 from ratchet.ledger.connection import Ledger
@@ -20,6 +21,7 @@ from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, OffsetRange, Run, SinkVote, SliceWork, Tag, Vote
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun
+from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.votes import cast_vote, take_try
 from ratchet.sinks.lookup import sinks_of
 from ratchet.source.offsets import TopicOffsets
@@ -51,7 +53,7 @@ class Line:
             max_in_flight=2,
         )
         renew(ledger_url, self.spec)
-        self.ledger = Ledger(ledger_url)
+        self._url, self.ledger = ledger_url, Ledger(ledger_url)
         self.until = dict.fromkeys(range(partitions), 0)
 
     def __enter__(self) -> Self:
@@ -77,6 +79,17 @@ class Line:
     def revise(self, run_id: str, clear_number: int = 1) -> Claim:
         """A revision of the transaction that a run has committed, up to its last vote."""
         return self._prepared(Run(self.spec.name, run_id, clear_number))
+
+    def time_commit(self, claim: Claim) -> float:
+        """Commit a prepared transaction, and return the seconds."""
+        started = time.monotonic()
+        outcome = commit(self.ledger, self.spec, claim)
+        assert isinstance(outcome, Committed), outcome
+        return time.monotonic() - started
+
+    def check_positions(self, start: dict[int, int] | None = None) -> None:
+        """Raise StageMismatch unless the sink has each record once, from the offsets in `start` or else from 0."""
+        check_range(self._url, self.spec.sinks[0].name, start or dict.fromkeys(self.until, 0), self.until)
 
     def _prepared(self, run: Run) -> Claim:
         begun = begin(self.ledger, self.spec, run, self.offsets, lambda *_: True)

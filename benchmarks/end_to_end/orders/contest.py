@@ -38,7 +38,7 @@ def measure(contest: Contest, workload: OrdersWorkload, contestants: Sequence[st
     if STREAMING in specs:
         streaming.create_tables(contest.url, specs[STREAMING].name)
 
-    warmups = [min(contest.records // 8, WARM_RECORDS), min(records, WARM_RECORDS // 10)]
+    warmups = [] if contest.is_smoke else [min(contest.records // 8, WARM_RECORDS), min(records, WARM_RECORDS // 10)]
     measurements: dict[str, list[Measurement]] = {name: [] for name in contestants}
     with TemporaryDirectory(prefix="bench-", dir=contest.stack.home) as folder:
         for run, size in enumerate([*warmups, *[records] * contest.runs], 1 - len(warmups)):

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from functools import partial
+from functools import cache, partial
 
 from benchmarks.backlog import Backlog
 from benchmarks.drain import drained
-from benchmarks.harness.bench import Aim, Bench, Figures, Work
+from benchmarks.harness.bench import WARM_RECORDS, Aim, Bench, Figures, Work
 from benchmarks.streaming import APPENDED
 from benchmarks.table import append, check_rows
 
 RATCHET, STREAMING = "ratchet", "Structured Streaming, COPY"
+BATCH_SIZES = (10_000, 50_000, 200_000)
 
 
 def measure(bench: Bench) -> Figures:
@@ -26,9 +27,20 @@ def _ratchet(bench: Bench, backlog: Backlog) -> dict[str, float]:
 
 
 def _streaming(bench: Bench, backlog: Backlog) -> dict[str, float]:
-    ends = bench.driver.append(backlog, "copy", bench.batch_size("copy"))
+    ends = bench.driver.append(backlog, "copy", _best_batch_size(bench))
     check_rows(bench.url, APPENDED, backlog)
     return {STREAMING: ends[-1]}
+
+
+@cache
+def _best_batch_size(bench: Bench) -> int:
+    """Try each size on a small backlog, outside the measured runs."""
+    small = bench.backlog(bench.records if bench.is_smoke else WARM_RECORDS)
+    bench.driver.append(small, "copy", BATCH_SIZES[0])
+    seconds = {size: bench.driver.append(small, "copy", size)[-1] for size in bench.sizes(BATCH_SIZES)}
+    bench.notes["batch size, copy"] = best = min(seconds, key=lambda size: seconds[size])
+    bench.tell(f"Structured Streaming, copy: batches of {best:,} are the best of {seconds}")
+    return best
 
 
 WORK = Work(

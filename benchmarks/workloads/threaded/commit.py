@@ -5,9 +5,8 @@ from __future__ import annotations
 import time
 
 from benchmarks.harness.bench import Aim, Bench, Figures, Work
-from benchmarks.table import check_range, checkpoint, empty
+from benchmarks.table import checkpoint, empty
 from benchmarks.workloads.staged import Line
-from ratchet.protocol.commit import Committed, commit
 
 SMALL, LARGE = "commit of records/8", "commit of ten times as many"
 TIMES = 10
@@ -24,12 +23,8 @@ def measure(bench: Bench) -> Figures:
                 before = dict(line.until)
                 # Before, since nobody's commit follows a checkpoint at once and logs whole pages of the ledger.
                 checkpoint(bench.url)
-                claim = line.prepare(records, f"{number} {records}")
-                started = time.monotonic()
-                done = commit(line.ledger, line.spec, claim)
-                took = time.monotonic() - started
-                assert isinstance(done, Committed), done
-                check_range(bench.url, line.spec.sinks[0].name, before, line.until)
+                took = line.time_commit(line.prepare(records, f"{number} {records}"))
+                line.check_positions(before)
                 # Else the disk would fill up.
                 empty(bench.url, line.rows)
                 if number:

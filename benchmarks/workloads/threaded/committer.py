@@ -9,7 +9,6 @@ from benchmarks.backlog import COLUMNS
 from benchmarks.harness.bench import Aim, Bench, Figures, Work
 from benchmarks.workloads.staged import Line
 from ratchet import Append, Committer, First
-from ratchet.protocol.commit import commit
 
 SINKS = "Append", "keyed sink"
 COMMITS_PER_RUN = 30
@@ -30,10 +29,9 @@ def measure(bench: Bench) -> Figures:
                 lines[kind + suffix] = stack.enter_context(line)
         for number in range(COMMITS_PER_RUN * bench.runs + 1):
             for title, line in lines.items():
-                claim, started = line.prepare(1_000, str(number)), time.monotonic()
-                commit(line.ledger, line.spec, claim)
+                took = line.time_commit(line.prepare(1_000, str(number)))
                 if number:
-                    seconds.setdefault(title, []).append(time.monotonic() - started)
+                    seconds.setdefault(title, []).append(took)
     return seconds
 
 

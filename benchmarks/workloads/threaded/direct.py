@@ -49,7 +49,8 @@ def _measure(bench: Bench) -> Figures:
         _, drain, wal = drain_into(bench, kind, backlog)
         return {_commit(kind): drain.seconds["commit"], _wal(kind): wal / backlog.records}
 
-    return bench.alternate(bench.backlog(RECORDS), [partial(contestant, kind) for kind in lakes.KINDS])
+    backlog = bench.backlog(bench.records if bench.is_smoke else RECORDS)
+    return bench.alternate(backlog, [partial(contestant, kind) for kind in lakes.KINDS])
 
 
 def _commit(kind: str) -> str:

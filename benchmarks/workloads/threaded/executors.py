@@ -13,7 +13,7 @@ from ratchet.dev.stack.server import Server
 
 
 def _measure(bench: Bench) -> Figures:
-    return _with_executors(bench, 1) | _with_executors(bench, 2)
+    return {name: runs for count in bench.sizes((1, 2)) for name, runs in _with_executors(bench, count).items()}
 
 
 def _with_executors(bench: Bench, executors: int) -> Figures:
@@ -22,7 +22,8 @@ def _with_executors(bench: Bench, executors: int) -> Figures:
             url, conf = cluster.spark_master
             run_on_cluster(server, url, {**conf, "spark.cores.max": str(executors)})
 
-    cluster = Stack(bench.stack.home / "cluster", {"standalone", "connect"}, lasting=True, alter=join_cluster)
+    home = bench.stack.home / "cluster"
+    cluster = Stack(home, {"standalone", "connect"}, lasting=not bench.is_smoke, alter=join_cluster)
     with cluster:
         return bench.alternate(bench.backlog(bench.records), [partial(_drain, bench, cluster, executors)])
 

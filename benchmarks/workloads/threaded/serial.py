@@ -98,7 +98,7 @@ def _measure(bench: Bench) -> Figures:
         for kind in ("postgres", *lakes.KINDS):
             pipeline = _Pipeline(bench, ledger, kind)
             pipeline.transaction(1)
-            for writers in WRITERS * bench.runs:
+            for writers in [*bench.sizes(WRITERS)] * bench.runs:
                 steps = pipeline.transaction(writers)
                 bench.tell(
                     f"{kind}, {writers:,} writers: {', '.join(f'{step} {took:.3f} s' for step, took in steps.items())}"

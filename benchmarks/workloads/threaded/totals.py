@@ -10,7 +10,7 @@ import psycopg
 
 from benchmarks.backlog import COLUMNS, Backlog
 from benchmarks.drain import drained
-from benchmarks.end_to_end.cpu import MACHINE, OTHER, CpuMeter
+from benchmarks.end_to_end.cpu import CpuMeter
 from benchmarks.harness.bench import Aim, Bench, Figures, Work
 from benchmarks.table import check_same, check_sums, renew, spec_of
 from ratchet import Accumulate, First, Upsert
@@ -42,11 +42,8 @@ def _run(bench: Bench, parent: str, transactions: int, with_totals: bool, backlo
     spec = spec_of(f"bench_{time.time_ns() // 10**6}", backlog, PARENTS[parent], *[TOTALS] * with_totals)
     spec = spec.model_copy(update={"max_records": max(2 * backlog.part // transactions, 10_000)})
     renew(bench.url, spec)
-    with CpuMeter(bench.stack.pids()) as servers:
-        started = time.process_time()
+    with CpuMeter(bench.stack.pids()) as cpu:
         seconds, _ = drained(bench.stack, backlog, spec=spec)
-        cpu = time.process_time() - started
-    cpu += sum(used for group, used in servers.seconds.items() if group not in (MACHINE, OTHER))
     first = 0 if parent == "First" else backlog.part
     check_sums(bench.url, "bench_parent", backlog, slice(first, first + backlog.part))
     if with_totals:
@@ -54,7 +51,7 @@ def _run(bench: Bench, parent: str, transactions: int, with_totals: bool, backlo
             expected = conn.execute("select account, sum(score), count(*) from bench_parent group by 1").fetchall()
         check_same(bench.url, TOTALS.name, ("account", "score_sum", "n"), expected)
     title = _title(parent, transactions, with_totals)
-    return {title: seconds, f"{title}, CPU": cpu}
+    return {title: seconds, f"{title}, CPU": cpu.own + sum(cpu.servers.values())}
 
 
 WORK = Work(

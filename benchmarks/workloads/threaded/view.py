@@ -8,9 +8,8 @@ import psycopg
 from psycopg import sql
 
 from benchmarks.harness.bench import Aim, Bench, Figures, Work
-from benchmarks.table import check_range, empty
+from benchmarks.table import empty
 from benchmarks.workloads.staged import Line
-from ratchet.protocol.commit import Committed, commit
 
 VIEW, TABLE = "through the view", "the bare table"
 AGGREGATE = "select count(*), sum(id)::bigint, sum(score)::bigint, max(amount) from {}"
@@ -23,11 +22,9 @@ def measure(bench: Bench) -> Figures:
     seconds: Figures = {}
     with Line(bench.url, f"bench_view_{time.time_ns() // 10**6}") as line:
         for number in range(PARTS):
-            done = commit(line.ledger, line.spec, line.prepare(bench.records // PARTS, str(number)))
-            assert isinstance(done, Committed), done
-        name = line.spec.sinks[0].name
-        check_range(bench.url, name, dict.fromkeys(line.until, 0), line.until)
-        relations = {VIEW: sql.Identifier(name), TABLE: sql.Identifier(*line.rows)}
+            line.time_commit(line.prepare(bench.records // PARTS, str(number)))
+        line.check_positions()
+        relations = {VIEW: sql.Identifier(line.spec.sinks[0].name), TABLE: sql.Identifier(*line.rows)}
         with psycopg.connect(bench.url, autocommit=True) as conn:
             conn.execute(sql.SQL("vacuum analyze {}").format(relations[TABLE]))
             answers = set()
