@@ -10,9 +10,9 @@ from statistics import median
 import psycopg
 from psycopg import sql
 
-from benchmarks.bench import Bench
 from benchmarks.curves.curve import LITTLE, Curve, Points
-from benchmarks.keyed import KeyedLine
+from benchmarks.harness.bench import Bench
+from benchmarks.workloads.keyed import KeyedLine
 from ratchet import Accumulate, Upsert
 from ratchet.spec.parts import DeclaredSink
 
@@ -59,7 +59,7 @@ def live(bench: Bench) -> Figures:
             line.commit("first")
             for place in TRANSACTIONS if bench.records >= LITTLE else TRANSACTIONS[:2]:
                 line.lengthen(place, share)
-                for number in range(SAMPLES):
+                for number in bench.sizes(range(SAMPLES)):
                     _note(found, title, place, line, line.commit(f"{place}-{number}"))
                 bench.tell(f"{title}, {place:,} transactions before: {_said(found, title, place)}")
             _end(bench, line)
@@ -77,7 +77,7 @@ def revised(bench: Bench) -> Figures:
                 line.lengthen(place // 2, HOT)
                 line.commit("middle")
                 line.lengthen(place, HOT)
-                for number in range(1, SAMPLES + 1):
+                for number in bench.sizes(range(1, SAMPLES + 1), smoke=2):
                     _note(found, title, place, line, line.commit("middle", number))
                 bench.tell(f"{title}, {place:,} deltas of each key: {_said(found, title, place)}")
                 _end(bench, line)

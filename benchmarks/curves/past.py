@@ -9,11 +9,11 @@ from functools import cache
 
 import psycopg
 
-from benchmarks.bench import Bench
 from benchmarks.curves.curve import LITTLE, Curve, Points
-from benchmarks.looked import looked_at
-from benchmarks.past import grow
-from benchmarks.staged import Line
+from benchmarks.harness.bench import Bench
+from benchmarks.harness.looked import looked_at
+from benchmarks.workloads.past import grow
+from benchmarks.workloads.staged import Line
 from ratchet.errors import IllegalMove
 from ratchet.ledger import history
 from ratchet.ledger.transactions import read_line
@@ -58,7 +58,7 @@ def _measured(bench: Bench) -> tuple[Points, Points]:
                 with looked_at(line.ledger) as looked:
                     step()
                 seen.setdefault(name, {})[size] = [looked.rows]
-            for _ in range(SAMPLES):
+            for _ in bench.sizes(range(SAMPLES)):
                 for name, step in _steps(line, next(runs), size):
                     started = time.monotonic()
                     step()

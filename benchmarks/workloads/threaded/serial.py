@@ -15,8 +15,8 @@ from typing import TypeVar
 import numpy as np
 import pyarrow as pa
 
-from benchmarks import lakes
-from benchmarks.bench import Bench, Figures, Work
+from benchmarks.harness import lakes
+from benchmarks.harness.bench import Bench, Figures, Work
 from benchmarks.table import renew
 from ratchet import Append, Json, Pipeline, Topic
 from ratchet.ledger.connection import Ledger
@@ -98,7 +98,7 @@ def _measure(bench: Bench) -> Figures:
         for kind in ("postgres", *lakes.KINDS):
             pipeline = _Pipeline(bench, ledger, kind)
             pipeline.transaction(1)
-            for writers in WRITERS * bench.runs:
+            for writers in [*bench.sizes(WRITERS)] * bench.runs:
                 steps = pipeline.transaction(writers)
                 bench.tell(
                     f"{kind}, {writers:,} writers: {', '.join(f'{step} {took:.3f} s' for step, took in steps.items())}"

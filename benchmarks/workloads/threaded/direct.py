@@ -7,11 +7,11 @@ from functools import partial
 
 import psycopg
 
-from benchmarks import lakes
 from benchmarks.backlog import COLUMNS, Backlog
-from benchmarks.bench import Aim, Bench, Figures, Work
 from benchmarks.drain import Drain
 from benchmarks.end_to_end.checks import check_batches
+from benchmarks.harness import lakes
+from benchmarks.harness.bench import Aim, Bench, Figures, Work
 from benchmarks.table import renew
 from ratchet import Append, Pipeline, Topic
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS
@@ -49,7 +49,8 @@ def _measure(bench: Bench) -> Figures:
         _, drain, wal = drain_into(bench, kind, backlog)
         return {_commit(kind): drain.seconds["commit"], _wal(kind): wal / backlog.records}
 
-    return bench.alternate(bench.backlog(RECORDS), [partial(contestant, kind) for kind in lakes.KINDS])
+    backlog = bench.backlog(bench.records if bench.is_smoke else RECORDS)
+    return bench.alternate(backlog, [partial(contestant, kind) for kind in lakes.KINDS])
 
 
 def _commit(kind: str) -> str:
