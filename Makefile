@@ -124,7 +124,7 @@ fuzz: install  ## fuzz the parsers, with bounds checks; TARGET=batches|avro|prot
 bench: install  ## compare throughput under Airflow with Flink, Structured Streaming and Kafka Connect; WORKS=append,wide RUNS=3 RECORDS=8000000 CONTESTANTS=ratchet
 	@$(PY) -m benchmarks.end_to_end $(if $(WORKS),--works $(WORKS)) $(if $(RUNS),--runs $(RUNS)) $(if $(RECORDS),--records $(RECORDS)) $(if $(CONTESTANTS),--contestants $(CONTESTANTS))
 
-bench-threads: install  ## measure throughput with threads in place of Airflow, for profiling; WORKS=append,commit RUNS=3 RECORDS=4000000
+bench-threads: install  ## measure throughput with threads in place of Airflow, for profiling; WORKS=commit,view RUNS=3 RECORDS=4000000
 	@$(PY) -m benchmarks.throughput $(if $(WORKS),--works $(WORKS)) $(if $(RUNS),--runs $(RUNS)) $(if $(RECORDS),--records $(RECORDS))
 
 curves: install  ## measure scaling with slices, partitions, sizes and history; CURVES=slices,messages RUNS=3 RECORDS=4000000
