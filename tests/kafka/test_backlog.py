@@ -16,6 +16,7 @@ from ratchet.operate.next_plan import lines_of, upcoming
 from ratchet.operate.replays import time_scan
 from ratchet.protocol.begin_result import Begun, Skip
 from ratchet.protocol.planning.follow_up_runs import WaitingRecords, wants_another_run
+from ratchet.protocol.planning.work_order import RunOptions
 from ratchet.protocol.times.time_ranges import Overlap
 from ratchet.source.port import Origin
 from tests.ledger.replays.test_backfills import Runs, day
@@ -37,7 +38,7 @@ class KafkaRuns(Runs):
         self.spec = spec
 
     def runner(self, run_id, clear=0):
-        return replace(super().runner(run_id, clear), offsets_at=self.offsets_at)
+        return replace(super().runner(run_id, clear), options=RunOptions(offsets_at=self.offsets_at))
 
     def offsets_at(self, *arguments):
         self.lookups += 1
@@ -76,7 +77,7 @@ def test_one_run_loads_and_a_clear_replays_the_backlog(start):
     box = start({"begin": day(-70)}, keep_records="forever", timezone="Europe/Berlin")
     midnight = day(31) - timedelta(hours=2)
     box.send([*map(day, [-99, -50, -40, -9, 29, 30]), midnight - timedelta(seconds=1), midnight, day(31)])
-    preview = upcoming(box._ledger, box.spec, box._topic, offsets_at=box.offsets_at)
+    preview = upcoming(box._ledger, box.spec, box._topic, options=RunOptions(offsets_at=box.offsets_at))
     assert preview.offsets == 2 and "cut at 2025-02-01 00:00 (Europe/Berlin)" in "".join(lines_of(preview))
     runner = box.runner("first")
     assert runner.begin().kind == "load"
@@ -111,7 +112,7 @@ def test_concurrent_runs_share_the_days(start):
         first.begin()
         return box.offsets_at(*arguments)
 
-    second = replace(box.runner("second"), offsets_at=overtaken)
+    second = replace(box.runner("second"), options=RunOptions(offsets_at=overtaken))
     second.begin()
     assert box.work(first).run_id == "second"
     assert box.complete(box.runner("second"))[0] and box.complete(first)[0] and box.groups() == [[0], [1], [2], [3]]

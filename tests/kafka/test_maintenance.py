@@ -29,6 +29,7 @@ from ratchet.operate.replays.replay import ask
 from ratchet.operate.runs.runner import Runner
 from ratchet.protocol.begin import begin
 from ratchet.protocol.planning import due
+from ratchet.protocol.planning.work_order import RunOptions
 from ratchet.source.kafka import Kafka
 from tests.kafka.driven import Driven, send
 from tests.source.topics import delete_topic
@@ -322,7 +323,8 @@ def test_backlog_is_left_to_the_run_that_loads_it(rig, monkeypatch):
     for days in (4, 3, 2):
         send(rig.properties, spec.source.name, 2, at_ms=int(time.time() - days * 86_400) * 1000)
     offsets, run = partial(rig.client.offsets, spec.source), Run(spec.name, "first")
-    runner = Runner(rig.ledger, spec, run, offsets, lambda *_: True, offsets_at=rig.client.offsets_at)
+    options = RunOptions(offsets_at=rig.client.offsets_at)
+    runner = Runner(rig.ledger, spec, run, offsets, lambda *_: True, options=options)
     assert runner.begin().kind == "load"
     rig.airflow.running = {spec.name}
     monkeypatch.setattr(rig.airflow, "get_dagrun_state", lambda **_: "running")

@@ -10,6 +10,7 @@ from ratchet import Append, Json, KafkaTopic, Pipeline, Topic, Upsert
 from ratchet.errors import SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
+from ratchet.protocol.planning.work_order import RunOptions
 from tests.ledger.staging import Log, start
 from tests.source.topics import limit
 from tests.until import until
@@ -26,7 +27,8 @@ def expect(request, ledger_url):
     migrate(ledger_url, [spec])
 
     def check(millions, connection):
-        how = {"record_size": lambda *_: 77, "connection_of": lambda _: json.dumps(connection()), "dry_run": True}
+        options = RunOptions(record_size=lambda *_: 77, connection_of=lambda _: json.dumps(connection()))
+        how = {"options": options, "dry_run": True}
         # Brokers apply quotas and ACLs asynchronously.
         for attempt in Retrying(stop=stop_after_delay(10), wait=wait_fixed(0.1), reraise=True):
             with attempt:
@@ -82,7 +84,8 @@ def test_transaction_fits_a_low_quota(ledger_url, kafka_properties, is_keyed):
     migrate(ledger_url, [spec])
     properties = {**kafka_properties, "client.id": uuid4().hex}
     limit(properties, properties["client.id"], 100_000, "producer_byte_rate")
-    how = {"record_size": lambda *_: 1_000, "connection_of": lambda _: json.dumps(properties), "dry_run": True}
+    options = RunOptions(record_size=lambda *_: 1_000, connection_of=lambda _: json.dumps(properties))
+    how = {"options": options, "dry_run": True}
     # The DAG of a pipeline with a fixed size passes that size to every run.
     how |= {"max_records": spec.max_records} if is_keyed else {}
 

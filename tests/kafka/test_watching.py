@@ -27,6 +27,7 @@ from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.planning.arrivals import MIN_BACKOFF_SECONDS
+from ratchet.protocol.planning.work_order import RunOptions
 from ratchet.source.kafka import Kafka
 from tests.kafka.driven import Driven, send
 from tests.ledger.staging import always_active
@@ -339,7 +340,7 @@ def test_cut_backlog_is_left_to_its_run(rig: Rig):
         for days in 2, 0:
             producer.send(spec.source.name, b"{}", timestamp_ms=int(time.time() - days * 86_400) * 1000).get(30)
     offsets = partial(rig.client.offsets, spec.source)
-    begin(rig.ledger, spec, run, offsets, always_active, offsets_at=rig.client.offsets_at)
+    begin(rig.ledger, spec, run, offsets, always_active, options=RunOptions(offsets_at=rig.client.offsets_at))
 
     async def scenario() -> None:
         with ended(await rig.watched(spec)):

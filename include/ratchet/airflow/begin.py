@@ -109,12 +109,14 @@ class BeginOperator(PipelineOperator):
 
 def runner_of(context: Any, ledger: Ledger, spec: Pipeline, brokers: Kafka, kafka: dict[str, str]) -> Runner:
     from ratchet.operate.runs.runner import Runner
+    from ratchet.protocol.planning.work_order import RunOptions
     from ratchet.source.record_size import record_size
 
     offsets, sizes = partial(brokers.offsets, spec.source), partial(record_size, spec.source, kafka)
     max_records = context["params"].get("max_records")
     is_active, resolve = activity(context["ti"]), partial(connections.connection_of, spec)
-    return Runner(ledger, spec, run_of(context), offsets, is_active, max_records, sizes, brokers.offsets_at, resolve)
+    options = RunOptions(record_size=sizes, connection_of=resolve, offsets_at=brokers.offsets_at)
+    return Runner(ledger, spec, run_of(context), offsets, is_active, max_records, options)
 
 
 def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None:

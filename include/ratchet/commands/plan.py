@@ -31,6 +31,7 @@ def plan(
     Also explains why a run would read nothing, and lists differences between the tables and the spec.
     """
     from ratchet.operate.next_plan import lines_of, upcoming
+    from ratchet.protocol.planning.work_order import RunOptions
     from ratchet.source.kafka import Kafka
     from ratchet.source.record_size import record_size
     from ratchet.spec.loading import load_pipeline
@@ -38,6 +39,7 @@ def plan(
     spec, until = load_pipeline(name), moment_given(interval_end, "--interval-end")
     with ledger_of_environment(lock_seconds=5) as ledger, Kafka(kafka := kafka_properties()) as brokers:
         offsets = partial(brokers.offsets, spec.source)
-        sizes = partial(record_size, spec.source, kafka)
-        result = upcoming(ledger, spec, offsets, until, sizes, brokers.offsets_at, partial(connection_of, spec))
+        sizes, resolve = partial(record_size, spec.source, kafka), partial(connection_of, spec)
+        options = RunOptions(record_size=sizes, connection_of=resolve, offsets_at=brokers.offsets_at)
+        result = upcoming(ledger, spec, offsets, until, options)
     print_done(result, [*lines_of(result)], as_json)

@@ -15,9 +15,8 @@ from ratchet.protocol.begin import KafkaOffsets, begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.plan import Course, Slice, starts
 from ratchet.protocol.planning import due
-from ratchet.protocol.planning.backlog import CUT_NOTE, OffsetsAt, planning_position
-from ratchet.protocol.planning.sizing import RecordSize
-from ratchet.protocol.row_limits import ConnectionOf
+from ratchet.protocol.planning.backlog import CUT_NOTE, planning_position
+from ratchet.protocol.planning.work_order import RunOptions
 from ratchet.source.interval import IntervalEnd
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -81,9 +80,7 @@ def upcoming(
     spec: Pipeline,
     kafka_offsets: KafkaOffsets,
     interval_end: datetime | None = None,
-    record_size: RecordSize | None = None,
-    offsets_at: OffsetsAt | None = None,
-    connection_of: ConnectionOf | None = None,
+    options: RunOptions | None = None,
 ) -> Upcoming:
     """Preview the next run by calling `begin` and rolling it back.
 
@@ -107,15 +104,7 @@ def upcoming(
     def preview(*, drains: bool) -> Begun | Skipped | RatchetError:
         arguments = (ledger, spec, _RUN, offsets, is_active)
         try:
-            return begin(
-                *arguments,
-                interval_end=interval_end,
-                drains=drains,
-                dry_run=True,
-                record_size=record_size,
-                offsets_at=offsets_at,
-                connection_of=connection_of,
-            )
+            return begin(*arguments, interval_end=interval_end, drains=drains, dry_run=True, options=options)
         except (BrokerUnreachable, LedgerUnreachable, Locked):
             raise
         except RatchetError as error:

@@ -10,6 +10,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SinkVote
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.planning.sizing import Capacity
+from ratchet.protocol.planning.work_order import RunOptions
 from ratchet.protocol.votes import cast_vote
 
 from ..staging import Log, a_try, start, vote_of
@@ -32,7 +33,8 @@ def pipeline(bare, to=(), rows="object", **options):
 
 def sizes(bare, spec, backlog, size=77, run="a", **how):
     log = Log(stable={0: backlog // 2, 1: backlog // 2})
-    return [len(part) for part in start(bare, spec, log, run, record_size=lambda *_: size, **how).slices]
+    options = RunOptions(record_size=lambda *_: size)
+    return [len(part) for part in start(bare, spec, log, run, options=options, **how).slices]
 
 
 @pytest.mark.parametrize(
@@ -95,7 +97,8 @@ def test_a_run_may_lower_the_cap(bare):
 
 def test_small_backlog_is_not_sampled(bare):
     log = Log(beginning={0: 9 * M, 1: 0}, stable={0: 9 * M + 900, 1: 100})
-    begun = start(bare, pipeline(bare), log, "a", record_size=lambda *_: pytest.fail("it was measured"))
+    options = RunOptions(record_size=lambda *_: pytest.fail("it was measured"))
+    begun = start(bare, pipeline(bare), log, "a", options=options)
     assert [len(part) for part in begun.slices] == [1000]
 
 

@@ -13,6 +13,7 @@ from ratchet.operate.runs import outcome
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.planning.follow_up_runs import wants_another_run
+from ratchet.protocol.planning.work_order import RunOptions
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 
@@ -135,7 +136,7 @@ def test_queue_overtakes_a_failing_load(box, fault, is_abandoned):
     box.fault, box.requests = fault, 0
     replay.ask(box._ledger, box.spec, 1, 2, *AUDIT, offsets=no_kafka)
     first = box.runner("replay_1")
-    begun = first._begin(None, drains=True, replay_first=True)
+    begun = first._begin(None, RunOptions(replay_first=True), drains=True)
     box.finish(begun)
     assert box.requests == 0
     begun = box.runner("scheduled").begin()

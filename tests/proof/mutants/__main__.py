@@ -31,10 +31,8 @@ STATE = CHECKOUT / ".state" / "mutants"
 COSMIC_RAY = "cosmic-ray==8.7.0"
 FILES = (
     *("ledger/connection.py", "ledger/transactions.py"),
-    *(
-        f"protocol/{what}.py"
-        for what in "plan votes failures claims leases deadlines halts turns begin follow_up_runs commit".split()
-    ),
+    *(f"protocol/{what}.py" for what in "plan votes failures claims leases deadlines halts turns begin commit".split()),
+    *("protocol/planning/work_order.py", "protocol/planning/follow_up_runs.py"),
     *(f"sinks/{what}.py" for what in ("stage", "append", "keyed", "accumulate", "upsert", "keys")),
 )
 """Plan, ledger, stage and commit, and what they are made of."""

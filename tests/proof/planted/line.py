@@ -233,7 +233,7 @@ PLANTS = [
     ),
     plant(
         "a cleared run is revised beside another revision",
-        "protocol/begin.py",
+        "protocol/planning/work_order.py",
         "    if replays.is_in_progress(conn, spec.name, besides=before.txid) or _is_requested(conn, newest):\n",
         "    if False:\n",
     ),
@@ -297,7 +297,7 @@ PLANTS = [
     ),
     plant(
         "what other code has voted for of a topic that is left counts as gone",
-        "protocol/begin.py",
+        "protocol/planning/work_order.py",
         "voted_and_gone(conn, row, kafka.of_all)",
         "voted_and_gone(conn, row, kafka.offsets)",
     ),

@@ -7,7 +7,7 @@ needs a further run to start, so any number of requests finish under any limit o
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 from time import monotonic
@@ -36,9 +36,8 @@ from ratchet.protocol.delivery.deliver import Open
 from ratchet.protocol.kept import offline
 from ratchet.protocol.plan import MOST_OFFSETS, end_of_interval
 from ratchet.protocol.planning import backlog
-from ratchet.protocol.planning.sizing import RecordSize
+from ratchet.protocol.planning.work_order import RunOptions
 from ratchet.protocol.revisions import replays
-from ratchet.protocol.row_limits import ConnectionOf
 from ratchet.sinks import summaries
 from ratchet.sinks.schema import validation
 from ratchet.source.offsets import KnownLogs
@@ -63,9 +62,7 @@ class Runner:
     kafka_offsets: KafkaOffsets
     is_active: IsActive
     max_records: int | None = None
-    record_size: RecordSize | None = None
-    offsets_at: backlog.OffsetsAt | None = None
-    connection_of: ConnectionOf | None = None
+    options: RunOptions = RunOptions()
 
     def request(self) -> Request | None:
         with self.ledger.begin() as conn:
@@ -122,7 +119,7 @@ class Runner:
         if request and not (request.kind == "load" and request.ended_at):
             begun = self._claim_next(request)
         else:
-            begun = self._begin(interval_end, drains=drains, replay_first=replay_first)
+            begun = self._begin(interval_end, replace(self.options, replay_first=replay_first), drains=drains)
             if not self._add_request(begun, drains=drains):
                 return begun
         request = self._stored()
@@ -199,38 +196,17 @@ class Runner:
                 return blocker
         raise IllegalMove(f"{self.spec.name}: the run makes no progress. Check `ratchet status`, and clear the run.")
 
-    def _begin(
-        self,
-        interval_end: datetime | None,
-        *,
-        drains: bool = False,
-        replay_first: bool = False,
-        for_request: bool = False,
-        busy: tuple[Claim, ...] = (),
-    ) -> Begun | Skipped:
-        return begin(
-            self.ledger,
-            self.spec,
-            self.run,
-            self.kafka_offsets,
-            self.is_active,
-            self.max_records,
-            interval_end,
-            drains=drains,
-            record_size=self.record_size,
-            connection_of=self.connection_of,
-            offsets_at=self.offsets_at,
-            replay_first=replay_first,
-            for_request=for_request,
-            busy=busy,
-        )
+    def _begin(self, interval_end: datetime | None, options: RunOptions, *, drains: bool) -> Begun | Skipped:
+        arguments = (self.ledger, self.spec, self.run, self.kafka_offsets, self.is_active)
+        return begin(*arguments, self.max_records, interval_end, drains=drains, options=options)
 
     def _claim_next(self, request: Request, busy: tuple[Claim, ...] = ()) -> Begun | Skipped:
         end = request.period_end if request.kind in ("backfill", "load") else None
         if request.kind == "backfill" and self.spec.event_time:
             # A record of any interval may have an event time in the period.
             end = END_OF_TIME
-        return self._begin(end, drains=request.kind == "load", for_request=True, busy=busy)
+        options = replace(self.options, for_request=True, busy=busy)
+        return self._begin(end, options, drains=request.kind == "load")
 
     def _claim_ahead(self, request: Request, busy: list[Begun]) -> Begun | None:
         try:

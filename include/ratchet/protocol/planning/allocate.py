@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import Connection
@@ -13,7 +13,7 @@ from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Line
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import next_txid
-from ratchet.ledger.work import Claim, Run, counted, utc
+from ratchet.ledger.work import Run, counted, utc
 from ratchet.protocol import claims, halts
 from ratchet.protocol.begin_result import Begun, Skip, Skipped, build_result
 from ratchet.protocol.halt_report import why_halted
@@ -26,7 +26,6 @@ from ratchet.protocol.planning import backlog, due, tombstones
 from ratchet.protocol.planning.sizing import Capacity
 from ratchet.protocol.planning.tombstones import Observation
 from ratchet.protocol.revisions.eligibility import Eligibility
-from ratchet.protocol.revisions.retained_offsets import RetainedOffsets
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
@@ -42,14 +41,8 @@ class RunLimits:
     """None unless the run lowers the cap."""
     interval_end: datetime | None
     asks: bool
-    replay_first: bool = False
-    """Whether the run was started for a queued replay, which then goes before new records."""
     for_request: bool = False
     """Whether the run takes only work that its request needs."""
-    busy: tuple[Claim, ...] = ()
-    """The claims that the run is working on while it asks for more."""
-    retained: RetainedOffsets = field(default_factory=RetainedOffsets)
-    """The records that Kafka still has, which limit the replays that may fill a keyed sink."""
 
 
 @dataclass(frozen=True)
