@@ -12,14 +12,13 @@ from airflow.sdk.exceptions import AirflowFailException, TaskDeferred
 
 from ratchet.airflow import connections
 from ratchet.airflow.another import offsets_of, start_another
-from ratchet.airflow.begin import runner_of
 from ratchet.airflow.connections import SparkTarget
 from ratchet.airflow.periods import whole_backfill
 from ratchet.airflow.reporting import halted
 from ratchet.airflow.reporting.outlets import add_asset_events
 from ratchet.airflow.reporting.progress import log_progress, set_detail
 from ratchet.airflow.reporting.summary import summarize
-from ratchet.airflow.run import DEFAULT_POOL, run_of, withheld
+from ratchet.airflow.run import DEFAULT_POOL, run_of, runner_of, withheld
 from ratchet.airflow.run_launcher import waiting_slices
 from ratchet.airflow.slices import SliceExecutor
 from ratchet.airflow.trigger import ClaimTrigger

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from airflow.sdk.exceptions import AirflowException, AirflowFailException, AirflowRuntimeError
 
+from ratchet.airflow import connections
 from ratchet.airflow.reporting.progress import log_progress
 from ratchet.airflow.reporting.task_errors import noting_errors
 from ratchet.errors import RatchetError, is_retryable
@@ -18,7 +20,10 @@ from ratchet.spec.loading import load_pipeline
 from ratchet.values.withheld import kept_out
 
 if TYPE_CHECKING:
+    from ratchet.ledger.connection import Ledger
+    from ratchet.operate.runs.runner import Runner
     from ratchet.protocol.claims import IsActive
+    from ratchet.source.kafka import Kafka
     from ratchet.spec.pipeline import Pipeline
 
 DEFAULT_POOL = "default_pool"
@@ -33,6 +38,18 @@ def run_of(context: Any) -> Run:
     """The DAG run and clear number that this task belongs to."""
     dag_run = context["dag_run"]
     return Run(dag_run.dag_id, dag_run.run_id, dag_run.clear_number or 0)
+
+
+def runner_of(context: Any, ledger: Ledger, spec: Pipeline, brokers: Kafka, kafka: dict[str, str]) -> Runner:
+    from ratchet.operate.runs.runner import Runner
+    from ratchet.protocol.planning.work_order import RunOptions
+    from ratchet.source.record_size import record_size
+
+    offsets, sizes = partial(brokers.offsets, spec.source), partial(record_size, spec.source, kafka)
+    max_records = context["params"].get("max_records")
+    is_active, resolve = activity(context["ti"]), partial(connections.connection_of, spec)
+    options = RunOptions(record_size=sizes, connection_of=resolve, offsets_at=brokers.offsets_at)
+    return Runner(ledger, spec, run_of(context), offsets, is_active, max_records, options)
 
 
 def activity(task_instance: Any) -> IsActive:

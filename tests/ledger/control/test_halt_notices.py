@@ -296,6 +296,7 @@ def test_any_task_reports_a_halt(ledger, log, monkeypatch, teller):
     monkeypatch.setattr(connections, "spark_target", lambda connection: SimpleNamespace(in_clear=None))
     monkeypatch.setattr(connections, "kafka_properties", lambda *_: {})
     topic = SimpleNamespace(offsets=lambda _, *how, **more: log.offsets(*how, **more), offsets_at=None)
+    monkeypatch.setattr("ratchet.airflow.begin_task.Kafka", lambda _: nullcontext(topic))
     monkeypatch.setattr("ratchet.source.kafka.Kafka", lambda _: nullcontext(topic))
     monkeypatch.setattr(Pass, "_kafka", lambda *_: None)
     fail(ledger, log, "a")

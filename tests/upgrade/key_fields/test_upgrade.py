@@ -12,7 +12,7 @@ from kafka import TopicPartition
 from psycopg import sql
 
 from ratchet import Refused
-from ratchet.airflow import begin, connections
+from ratchet.airflow import begin, begin_task, connections
 from ratchet.commands import context
 from ratchet.operate.deletion import prune
 from ratchet.operate.migrate import migrate
@@ -92,7 +92,7 @@ def test_upgrade(rig, spark_connect, tmp_path, monkeypatch, request):
         AIRFLOW_CONN_RATCHET_SPARK="spark://local",
     )
     monkeypatch.setattr(connections, "ledger_url", lambda _: rig.ledger.url)
-    with patch.object(begin, "runner_of", side_effect=InterruptedError), pytest.raises(InterruptedError):
+    with patch.object(begin_task, "runner_of", side_effect=InterruptedError), pytest.raises(InterruptedError):
         begin.BeginOperator(task_id="begin", pipeline="stopped").execute(context_of("first"))
     assert ADVICE in ratchet("status", "stopped") and ADVICE not in ratchet("status", "dated")
     send("complete", 2, created=19002)

@@ -1,0 +1,113 @@
+"""The work of the begin task. Only the running task imports this module, because it loads the servers' clients."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from airflow.sdk.exceptions import AirflowSkipException
+
+from ratchet.airflow import connections
+from ratchet.airflow.another import start_another
+from ratchet.airflow.bundles import check_bundle
+from ratchet.airflow.periods import backfill_period, explicit_period, is_preview, requested_at, results_since
+from ratchet.airflow.reporting import halted
+from ratchet.airflow.reporting.summary import summarize
+from ratchet.airflow.run import run_of, runner_of, working_on
+from ratchet.airflow.run_launcher import REPLAY, is_follow_up
+from ratchet.errors import Halted
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.work import counted
+from ratchet.logs import about, get_logger
+from ratchet.operate.delivery import undelivered_totals
+from ratchet.operate.migration.key_inspection import inspect_keys
+from ratchet.operate.runs.outcome import preview
+from ratchet.operate.runs.runner import Runner
+from ratchet.protocol import row_limits
+from ratchet.protocol.begin_result import Begun, Skip, Skipped
+from ratchet.source.kafka import Kafka
+from ratchet.spark.execution.intake import spark_source_reason
+
+
+def run_begin(context: Any, pipeline: str) -> list[dict[str, Any]]:
+    log = get_logger()
+    run, params = run_of(context), context["params"]
+    with working_on(pipeline) as spec:
+        in_clear = connections.spark_target(spec.spark).in_clear
+        if in_clear:
+            log.warning(in_clear)
+        kafka = connections.kafka_properties(spec.kafka, log.info)
+        instead = spark_source_reason(spec.source, kafka)
+        if instead:
+            log.info(f"Spark's Kafka source reads the records: {instead}")
+        if params.get("reason"):
+            log.info(f"run {run} was started because: {params['reason']}")
+        with Ledger(connections.ledger_url(spec.ledger)) as ledger, Kafka(kafka) as brokers:
+            inspect_keys(ledger, spec, lambda: kafka, connections.format_endpoints, log.warning)
+            runner = runner_of(context, ledger, spec, brokers, kafka)
+            try:
+                check_bundle(context, ledger, spec)
+                _request_period(context, runner, kafka)
+                if run.clear_number:
+                    runner.check_not_pruned(context["dag_run"].run_after)
+                begun = runner.begin(
+                    context["dag_run"].data_interval_end,
+                    drains=is_follow_up(context),
+                    replay_first=is_follow_up(context) and run.run_id.startswith(REPLAY),
+                )
+            except Halted:
+                halted.notify(ledger, spec, run.run_id)
+                raise
+            with about(begun.claim if isinstance(begun, Begun) else spec.name):
+                if isinstance(begun, Begun | Skipped):
+                    log.info(begun.message)
+                for part in begun.slices if isinstance(begun, Begun) else ():
+                    log.info(f"Offsets of slice {part.number}: {', '.join(map(str, part.ranges)) or 'none'}")
+                if not isinstance(begun, Skipped):
+                    row_limits.refresh(ledger, spec, partial(connections.connection_of, spec))
+            # A skipped run does this too, because other runs have left it to this one.
+            txid, last = (begun.claim.txid, len(begun.slices) - 1) if isinstance(begun, Begun) else (0, 0)
+            start_another(context, ledger, spec, None if last > 0 else runner.kafka_offsets, txid, besides=1)
+            if isinstance(begun, Skipped) and begun.reason in (Skip.NO_RECORDS, Skip.NO_INTERVAL):
+                undelivered_totals.check_idle(ledger, spec)
+            if isinstance(begun, Skipped):
+                summarize(context, ledger, spec)
+        if isinstance(begun, Skipped):
+            raise AirflowSkipException(begun.message)
+        if not isinstance(begun, Begun):
+            name = begun.period.describe(spec.timezone) if begun.period else counted(len(begun.txids), "transaction")
+            name = "the backlog" if begun.kind == "load" else name
+            log.info(f"The process task will work through {name} and commit each transaction.")
+            return [{"slice": None, "name": name, "of": begun.kind if begun.kind in ("backfill", "load") else "replay"}]
+        claim = begun.claim
+        of = f"{claim.txid}, revision {claim.revision}" if claim.revision else f"{claim.txid}"
+        items: list[dict[str, Any]] = [{"slice": part.number, "name": part.name, "of": of} for part in begun.slices]
+        if last > 0:
+            items[last]["starts_run"] = True
+        return items
+
+
+def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None:
+    """Store the request of a Backfill run or of a replay by date. A preview skips the run instead."""
+    spec, params, log = runner.spec, context["params"], get_logger()
+    dates = explicit_period(context, spec)
+    period = dates or backfill_period(context, spec)
+    if period is None or runner.has_own_request(requested_at(context), is_retry=context["ti"].try_number > 1):
+        return
+    from ratchet.operate.replays.time_scan import scan
+
+    scan(runner.ledger, spec, kafka, period, log.info, connections.format_endpoints)
+    request = runner.plan_period(period, results_since(context), load=dates is None)
+    with runner.ledger.snapshot() as conn:
+        lines = preview(conn, spec, request)
+    if is_preview(context, spec):
+        from ratchet.airflow.preview import describe_changes
+
+        lines[:0] = describe_changes(runner.ledger, spec, request.txids, period)
+        summarize(context, runner.ledger, spec, ["Preview only; nothing was replayed.", *lines])
+        raise AirflowSkipException("this run is a preview")
+    for line in lines:
+        log.info(line)
+    runner.submit(
+        request, params.get("reason") or f"{'replay' if dates else 'backfill'} of {period.describe(spec.timezone)}"
+    )
