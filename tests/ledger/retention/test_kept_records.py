@@ -10,7 +10,7 @@ from threading import Event
 import psycopg
 import pytest
 
-from benchmarks.looked import looked_at
+from benchmarks.harness.looked import looked_at
 from ratchet import Accumulate, Append, DeltaLake
 from ratchet.dev.stack import CHECKOUT
 from ratchet.errors import IllegalMove, KeptRecordsDamaged, NotRevisable
