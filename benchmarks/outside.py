@@ -23,7 +23,7 @@ from rich.table import Table
 sys.path[0] = str(Path(__file__).resolve().parents[1])
 
 from benchmarks.backlog import create_topic  # noqa: E402
-from benchmarks.destinations.specs import CATALOG, DATABASE, HOME  # noqa: E402
+from benchmarks.destinations import CATALOG, DATABASE, HOME  # noqa: E402
 from benchmarks.harness import runner  # noqa: E402
 from benchmarks.latency import RECORDS, Line  # noqa: E402
 from ratchet.dev.stack import CHECKOUT, Stack  # noqa: E402

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import os
 
+from benchmarks.destinations import CATALOG, DATABASE, HOME
 from ratchet import Append, DeltaLake, Files, Iceberg, Json, KafkaTopic, Pipeline, Table, Topic
 from ratchet.destinations.port import Destination
-
-HOME = "RATCHET_BENCH_SENT"
-"""Names the directory below which destinations that are directories are."""
-DATABASE, CATALOG = "elsewhere", "lakehouse"
 
 
 def small(name: str) -> Pipeline:
