@@ -7,11 +7,20 @@ import psycopg
 import pytest
 
 from tests.oldest.postgres import MAJOR
+from tests.tiers import TIERS
 
 
 def pytest_report_header() -> str:
     packages = ", ".join(f"{name} {version(name)}" for name in ("apache-airflow", "pyspark", "sqlalchemy"))
     return f"{packages}, PostgreSQL {MAJOR} without a superuser"
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Run the whole Kafka suite, whatever the tiers of the tests that it imports."""
+    for item in items:
+        if item.path.name == "kafka_suite.py":
+            item.own_markers[:] = [marker for marker in item.own_markers if marker.name not in TIERS]
 
 
 @pytest.fixture(scope="session", autouse=True)
