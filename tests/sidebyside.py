@@ -99,6 +99,13 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> ByServers
     return ByServers(config, log)  # pyright: ignore[reportArgumentType]
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:
+    """Stop a package's servers after its group. pytest would keep them while its subpackages run on their own."""
+    if nextitem and group_of(item.nodeid) == ACCEPTANCE != group_of(nextitem.nodeid):
+        item.session._setupstate.teardown_exact(item.session)
+
+
 def pytest_timeout_set_timer(item: pytest.Item, settings: pytest_timeout.Settings) -> bool:
     return pytest_timeout.pytest_timeout_set_timer(item, settings._replace(timeout=settings.timeout * DEADLINE_FACTOR))
 
