@@ -23,7 +23,7 @@ def run(*command, **options) -> str:
 def copy_source(target: Path) -> Path:
     """Copy the source tree, so that a build leaves nothing in the checkout."""
     ignored = shutil.ignore_patterns(".*", "__pycache__", "*.egg-info", "node_modules", "build")
-    return shutil.copytree(CHECKOUT, target, ignore=ignored)
+    return shutil.copytree(CHECKOUT, target, symlinks=True, ignore=ignored)
 
 
 def build_wheel(source: Path) -> Path:
