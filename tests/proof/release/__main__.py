@@ -54,7 +54,7 @@ def _report(root: Path, checks: Checks) -> int:
         (check, name, result)
         for check, steps in checks.items()
         for name, result in table.recorded(check, steps, results).items()
-        if not result.passed
+        if result.failed
     ]
     for check, name, result in failed:
         log = runner.log_of(result.source, check, name, result.failed_attempts)

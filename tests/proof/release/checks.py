@@ -15,14 +15,11 @@ class Step:
     """A shell command. It gets $PY and $HARNESS (a hash with tests/proof)."""
     figures: Mapping[str, str] = field(default_factory=dict)
     """For each label, a pattern whose last match in the output captures a number. The first must match."""
-    is_final: bool = False
-    """Whether it waits until the check's other steps have passed."""
 
 
 Checks = Mapping[str, list[Step]]
 _PYTEST = {"tests": r"(\d+) passed", "skipped": r"(\d+) skipped"}
 _JOURNAL = {"tests": r"^journal: (\d+) passed", "skipped": r"^journal: .* (\d+) skipped"}
-_TESTS = f"make test-locked JOURNAL={JOURNAL}"
 
 
 def _parts(count: int, command: str, figures: Mapping[str, str]) -> list[Step]:
@@ -31,11 +28,9 @@ def _parts(count: int, command: str, figures: Mapping[str, str]) -> list[Step]:
 
 CHECKS: Checks = {
     "test-all": [
-        # Smaller parts would leave processes idle, so these resume by module instead.
-        *_parts(6, _TESTS + " PART={n}/6", {}),
+        # Parts would restart shared servers and leave processes idle, so this step resumes by module instead.
+        Step("locked", f"make test-locked JOURNAL={JOURNAL}", _JOURNAL),
         Step("platforms", "make test-platforms", _PYTEST),
-        # Adding a test between two parts can move others into a part that is already done.
-        Step("remainder", _TESTS, _JOURNAL, is_final=True),
     ],
     "test-oldest": _parts(1, "make test-oldest", _PYTEST),
     "model": _parts(

@@ -22,12 +22,18 @@ class Result:
     command: str
     passed: bool
     seconds: int
+    """The sum of all attempts on this source, because an attempt may resume an earlier one."""
     failed_attempts: int
     """On this source, including this attempt."""
     figures: dict[str, int]
     failures: list[str]
     unexercised: list[str]
     """The cases that the step reports it never reached. Another step of its check must reach them."""
+    is_interrupted: bool = False
+
+    @property
+    def failed(self) -> bool:
+        return not self.passed and not self.is_interrupted
 
 
 Results = dict[str, Result]

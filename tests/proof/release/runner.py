@@ -40,16 +40,15 @@ def run(root: Path, checks: Checks, *, retry: bool = False) -> None:
     for check, steps in checks.items():
         for step in steps:
             done = {name: each for name, each in recorded(check, steps, load(root)).items() if each.source == source}
-            previous = done.pop(step.name, None)
-            if previous and (previous.passed or not retry):
-                continue
-            if step.is_final and not all(each.passed for each in done.values()):
+            previous = done.get(step.name)
+            if previous and (previous.passed or (previous.failed and not retry)):
                 continue
             result = _run_step(root, source, check, step, previous.failed_attempts if previous else 0)
             if previous:
-                # A retry may resume, so its own duration would understate the step's.
                 result = replace(result, seconds=previous.seconds + result.seconds)
             save(root, load(root) | {f"{check}/{step.name}": result})
+            if result.is_interrupted:
+                raise KeyboardInterrupt
             print(f"  {'passed' if result.passed else 'FAILED'} after {result.seconds:,} s", flush=True)
 
 
@@ -60,7 +59,10 @@ def _run_step(root: Path, source: str, check: str, step: Step, failed_attempts: 
     env = {name: value for name, value in os.environ.items() if name not in _SELECTORS}
     env |= {"PY": sys.executable, "HARNESS": source_hash(root, "tests/proof")}
     commit, started = git(root, "rev-parse", "--short", "HEAD").strip(), time.monotonic()
-    passed = _execute(step.command, root, env, log) == 0
+    try:
+        passed, is_interrupted = _execute(step.command, root, env, log) == 0, False
+    except KeyboardInterrupt:
+        passed, is_interrupted = False, True
     if source_hash(root) != source:
         raise SystemExit(
             f"The source changed during {check}/{step.name}, so its result was not recorded. "
@@ -80,10 +82,11 @@ def _run_step(root: Path, source: str, check: str, step: Step, failed_attempts: 
         command=step.command,
         passed=passed,
         seconds=round(time.monotonic() - started),
-        failed_attempts=failed_attempts + (not passed),
+        failed_attempts=failed_attempts + (bool(failures) if is_interrupted else not passed),
         figures={label: int(numbers[-1].replace(",", "")) for label, numbers in matches.items() if numbers},
         failures=[line[:200] for line in failures],
         unexercised=unexercised[1].split("; ") if unexercised else [],
+        is_interrupted=is_interrupted,
     )
 
 

@@ -21,10 +21,10 @@ def recorded(check: str, steps: list[Step], results: Results) -> dict[str, Resul
 def problem(check: str, steps: list[Step], results: Results) -> str | None:
     """Return why a check has not passed, or None if it has."""
     done = recorded(check, steps, results)
-    if failed := [name for name, result in done.items() if not result.passed]:
+    if failed := [name for name, result in done.items() if result.failed]:
         return f"**Failed** in step {', '.join(failed)}"
-    if len(done) < len(steps):
-        return f"Incomplete, {len(done)} of {len(steps)} steps" if done else "Not run"
+    if (passed := sum(result.passed for result in done.values())) < len(steps):
+        return f"Incomplete, {passed} of {len(steps)} steps" if done else "Not run"
     if unexercised := set.intersection(*(set(result.unexercised) for result in done.values())):
         return f"**Failed** to exercise {', '.join(sorted(unexercised))}"
     return None

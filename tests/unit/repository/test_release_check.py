@@ -65,7 +65,7 @@ def test_hash_covers_only_the_product_and_lock(root):
 
 def test_failures_are_collected_and_retried_on_request(root, capsys):
     broken = "test -e fixed || { echo 'FAILED tests/test_a.py::test_b - why'; exit 1; }"
-    checks = {"one": [step("a", broken), step("b"), step("z", is_final=True)], "two": [step("c", broken)]}
+    checks = {"one": [step("a", broken), step("b")], "two": [step("c", broken)]}
     assert main(root, checks, []) == 1
     output = capsys.readouterr().out
     logs = re.findall(r"failed; see (\S+)\n  FAILED tests/test_a.py::test_b\n", output)
@@ -74,18 +74,23 @@ def test_failures_are_collected_and_retried_on_request(root, capsys):
     assert main(root, checks, []) == 1 and calls(root) == "abc"
     assert row(root, "one").startswith("**Failed** in step a |")
     save(root, {name: replace(result, seconds=600) for name, result in load(root).items()})
-    assert main(root, checks, ["--retry"]) == 0 and calls(root) == "abcazc"
+    assert main(root, checks, ["--retry"]) == 0 and calls(root) == "abcac"
     assert load(root)["one/a"].seconds >= 600
     assert row(root, "one").startswith("Passed after 1 failed attempt |")
 
 
 @pytest.mark.all
-def test_interrupted_run_resumes(root, interruptible):
-    interrupt = f"trap 'touch stopped; exit' INT; sleep 0.2; kill -INT {os.getpid()}; sleep 30"
+@pytest.mark.parametrize(
+    ("output", "result"), [("", "Passed"), ("FAILED tests/test_a.py::test_b", "Passed after 1 failed attempt")]
+)
+def test_interrupted_run_resumes_and_keeps_its_time(root, interruptible, output, result):
+    interrupt = f"trap 'touch stopped; exit' INT; echo {output}; sleep 0.2; kill -INT {os.getpid()}; sleep 30"
     checks = {"one": [step("a"), step("b", f"test -e stopped || {{ {interrupt}; }}"), step("c")]}
     assert main(root, checks, []) == INTERRUPTED
     assert row(root, "one").startswith("Incomplete, 1 of 3 steps")
+    save(root, load(root) | {"one/b": replace(load(root)["one/b"], seconds=3600)})
     assert main(root, checks, []) == 0 and calls(root) == "abbc"
+    assert row(root, "one").startswith(f"{result} |") and row(root, "one").endswith("| 60 |")
 
 
 @pytest.mark.all
@@ -157,7 +162,7 @@ def test_journal_repeats_only_unfinished_or_changed_modules(root, workers):
     def run(checkout, *arguments):
         (checkout / "calls").write_text("")
         result = subprocess.run([*command, *arguments], cwd=checkout, env=env, capture_output=True, text=True)
-        counts = re.findall(CHECKS["test-all"][-1].figures["tests"], result.stdout, re.M)
+        counts = re.findall(CHECKS["test-all"][0].figures["tests"], result.stdout, re.M)
         assert counts, result.stdout + result.stderr
         return result.returncode, calls(checkout), int(counts[0])
 
