@@ -24,6 +24,8 @@ help:  ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
 
 install: .venv/.installed .jars/.installed  ## install everything into this checkout
+	@# Building a wheel leaves this copy of the metadata, from which Airflow would load the plugin a second time.
+	@rm -rf include/*.egg-info
 
 demo: install  ## load real flight data through Airflow; runs until Ctrl-C
 	@$(PY) -m ratchet.dev.demo
@@ -40,11 +42,10 @@ test: install .jars/store/.installed  ## run the quick tests, on embedded server
 test-slow: install .jars/store/.installed  ## run the tests marked slow, which `.ci/run` runs after `make test`
 	@$(PY) -m pytest tests $(PARALLEL) $(SLOW)
 
-# The two halves of test-slow.
-test-ledger-slow: install .jars/store/.installed
+test-ledger-slow: install .jars/store/.installed  ## run the half of test-slow that covers the ledger and the simulation
 	@$(PY) -m pytest tests/ledger tests/proof/simulate $(PARALLEL) $(SLOW)
 
-test-deferred: install .jars/store/.installed
+test-deferred: install .jars/store/.installed  ## run the other half of test-slow
 	@$(PY) -m pytest tests --ignore tests/ledger --ignore tests/proof/simulate $(PARALLEL) $(SLOW)
 
 test-all: install  ## run every test, or one part with PART=1/6; CONTRIBUTING.md lists the system packages it needs
