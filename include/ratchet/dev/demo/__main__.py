@@ -77,6 +77,8 @@ class Demo:
     def prepare(self) -> None:
         """Tables and topics, and what is missing in these begins to be published: the first run is to find records."""
         self._correction.sync_code()
+        if not self._correction.is_possible:
+            self._say("The spec or transform of flights was edited, so the demo adds no bug and runs no Backfill.")
         migrate(self.ledger_url, load_pipelines().values())
         with Kafka(self.kafka) as kafka:
             there = {name: make_topic(kafka, of) for name, of in self.contents.items()}
