@@ -80,9 +80,10 @@ def for_run(run: Run, limits: RunLimits, options: RunOptions) -> WorkOrder:
     sources: list[Source[Outcome]] = [_own_transaction]
     if options.replay_first:
         # Kept records go first, because an abandoned load may be waiting for Kafka.
-        sources += [_abandoned_kept_revision, _next_replay_if_kept, _abandoned_work, _priority_replay, _new_records]
+        sources += [_abandoned_kept_revision, _next_replay_if_kept, _abandoned_work, partial(_next_replay, quiet=True)]
     else:
-        sources += [_abandoned_work, _new_records]
+        sources.append(_abandoned_work)
+    sources.append(_new_records)
     if limits.interval_end is not None:
         # A replay must not take the place of the interval's load.
         return WorkOrder(sources)
@@ -157,6 +158,7 @@ def _first(conn: Connection, line: Line, search: Search, sources: Sequence[Sourc
 
 
 def _new_records(conn: Connection, line: Line, search: Search) -> Outcome:
+    """Allocate a transaction. If that is not possible, try the order's `if_not_allocated`."""
     outcome = allocate.allocate_next(conn, search.spec, line, search.run, search.plan_offsets, search.limits)
     if isinstance(outcome, Begun | OffsetsRequest):
         return outcome
@@ -191,12 +193,12 @@ def _next_replay(
 
 
 def _next_replay_if_kept(conn: Connection, line: Line, search: Search, *, without_kafka: bool = False) -> Begun | None:
+    """Start the next queued replay only if its transaction has kept records."""
     entry = replays.next_due(conn, line.pipeline, without_kafka=without_kafka)
     is_kept = entry and offline.is_kept(conn, line.pipeline, entry.txid)
     return _next_replay(conn, line, search, without_kafka=without_kafka) if is_kept else None
 
 
-_priority_replay = partial(_next_replay, quiet=True)
 # These two overtake the queued entries that need Kafka. The ledger has kept records, and the dead letters of a release.
 _replay_from_ledger = partial(_next_replay, without_kafka=True)
 _replay_from_ledger_if_kept = partial(_next_replay_if_kept, without_kafka=True)
@@ -221,6 +223,7 @@ def _wait_for_older_work(conn: Connection, line: Line, search: Search) -> Skippe
 
 
 def _held_claim(conn: Connection, line: Line, search: Search) -> Outcome | None:
+    """Resume a transaction that this run has claimed and can continue."""
     for row in search.held:
         if row.clear_number < search.run.clear_number:
             return _take(conn, line, search, row, "resumed", "resumed after a clear", afresh=True)
@@ -231,7 +234,7 @@ def _held_claim(conn: Connection, line: Line, search: Search) -> Outcome | None:
 
 
 def _requested_kept_replay(conn: Connection, line: Line, search: Search) -> Outcome | None:
-    """Put kept records before other abandoned work, which may fail for as long as Kafka is unavailable."""
+    """Put the request's kept records before abandoned work, which may fail for as long as Kafka is unavailable."""
     has_unclaimed = claims.unclaimed(conn, search.spec)
     kept = offline.kept_among(conn, line.pipeline, search.requested_txids) if has_unclaimed else None
     if not kept:
