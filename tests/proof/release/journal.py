@@ -80,6 +80,9 @@ class Journal:
         items[:] = [item for item in items if _unit_of(item.nodeid) not in done]
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if report.failed and not self._is_worker:
+            # pytest describes failures only at the end, which can be hours away.
+            print(f"\nFAILED {report.nodeid}\n{report.longreprtext}", flush=True)
         phases = self._phases.setdefault(report.nodeid, set())
         if report.when == "call" or not report.passed:
             phases.add(report.outcome)

@@ -164,6 +164,7 @@ def test_journal_repeats_only_unfinished_or_changed_modules(root, workers):
         result = subprocess.run([*command, *arguments], cwd=checkout, env=env, capture_output=True, text=True)
         counts = re.findall(CHECKS["test-all"][0].figures["tests"], result.stdout, re.M)
         assert counts, result.stdout + result.stderr
+        assert ("FileNotFoundError" in result.stdout.partition("= FAILURES =")[0]) == bool(result.returncode)
         return result.returncode, calls(checkout), int(counts[0])
 
     assert run(root, "--setup-only") == (0, "", 0)
