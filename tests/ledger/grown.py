@@ -18,6 +18,7 @@ from ratchet.errors import OtherCode
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.work import Run
+from ratchet.operate import gaps
 from ratchet.operate.actions import void
 from ratchet.operate.migrate import differences, migrate
 from ratchet.operate.verify import verify
@@ -125,6 +126,7 @@ class Grown:
     clears: int = 0
     left: list[tuple[str, Begun]] = field(default_factory=list)
     dropped: dict[str, DeclaredSink] = field(default_factory=dict)
+    accepted: set[tuple[str, int]] = field(default_factory=set)
 
     def begin(self) -> tuple[str, Begun]:
         """A new run; what is abandoned comes first."""
@@ -190,6 +192,8 @@ class Grown:
     def note(self, begun: Begun, version: int) -> None:
         make = make_of(self.spec, version)
         for sink in self.spec.sinks:
+            if (sink.name, begun.claim.txid) in self.accepted:
+                continue
             rows = [(p, o, row) for p, o in positions_of(begun) for row in make(p, o).get(sink.name, [])]
             self.deltas[sink.name][begun.claim.txid] = [
                 {**row, "_partition": p, "_offset": o, "_txid": begun.claim.txid} for p, o, row in rows
@@ -215,6 +219,12 @@ class Grown:
         self.dropped |= {sink.name: sink for sink in self.spec.sinks}
         self.dropped = {name: sink for name, sink in self.dropped.items() if name not in names}
         self.spec = spec
+
+    def accept_gap(self, name: str) -> None:
+        """Accept that a keyed sink lacks transactions. Clearing their runs then leaves the sink unchanged."""
+        gaps.accept(self.ledger, self.spec, name, "history is not needed", "me")
+        committed = {txid for deltas in self.deltas.values() for txid in deltas}
+        self.accepted |= {(name, txid) for txid in committed - self.deltas[name].keys()}
 
     def faults(self) -> list[str]:
         return [fault for check in verify(self.ledger, self.spec) for fault in check.faults]

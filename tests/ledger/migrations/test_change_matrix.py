@@ -16,7 +16,6 @@ from ratchet import Pipeline
 from ratchet.errors import NotMigrated, SpecError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
-from ratchet.operate import gaps
 from ratchet.operate.migrate import differences, migrate
 from ratchet.protocol.begin import begin
 from ratchet.sinks.keyed import Keyed
@@ -93,7 +92,7 @@ def deploy(line: Grown, spec: Pipeline) -> None:
     added = {sink.name for sink in spec.sinks if isinstance(sink, Keyed)} - {sink.name for sink in line.spec.sinks}
     line.migrated(spec)
     for name in added:
-        gaps.accept(line.ledger, spec, name, "history is not needed", "me")
+        line.accept_gap(name)
 
 
 def change_to(line: Grown, *changes: Change) -> None:
@@ -241,7 +240,7 @@ def test_change_is_reversible_until_rows_use_it(grown, name, refused):
     if name == "sink dropped: accumulate":
         (fault,) = line.faults()
         assert fault.startswith("sink totals lacks the rows of transactions 5 to 7")
-        gaps.accept(line.ledger, GROWN, "totals", "history is not needed", "me")
+        line.accept_gap("totals")
     line.is_right()
     line.go_on(changed)
 
