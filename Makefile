@@ -51,7 +51,7 @@ test-deferred: install .jars/store/.installed  ## run the other half of test-slo
 test-all: install  ## run every test, or one part with PART=1/6; CONTRIBUTING.md lists the system packages it needs
 	@$(MAKE) -s -k -j1 test-locked $(if $(filter-out 1/%,$(PART)),,test-platforms)
 
-# The tests of test-all that run on the locked versions. With JOURNAL=FILE, modules that have passed are not repeated.
+# The tests of test-all that run on the locked versions. With JOURNAL=FILE, tests that have passed are not repeated.
 test-locked: install .jars/store/.installed .jars/connect/.installed .jars/registry/.installed .jars/iceberg/.installed .jars/lakes/.installed
 	@ls /usr/lib/postgresql/*/bin/postgres > /dev/null 2>&1 \
 	  || { echo "test-all needs PostgreSQL with TLS; Debian: apt-get install postgresql" >&2; exit 1; }

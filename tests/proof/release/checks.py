@@ -28,7 +28,7 @@ def _parts(count: int, command: str, figures: Mapping[str, str]) -> list[Step]:
 
 CHECKS: Checks = {
     "test-all": [
-        # Parts would restart shared servers and leave processes idle, so this step resumes by module instead.
+        # Parts would restart shared servers and leave processes idle, so this step resumes from a journal instead.
         Step("locked", f"make test-locked JOURNAL={JOURNAL}", _JOURNAL),
         Step("platforms", "make test-platforms", _PYTEST),
     ],

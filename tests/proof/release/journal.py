@@ -1,6 +1,8 @@
-"""A pytest plugin: `--journal FILE` records the modules that pass on this source, and omits them from later runs.
+"""A pytest plugin: `--journal FILE` records the tests that pass on this source, and omits them from later runs.
 
-A module is repeated whole, because its tests may depend on their order. It is also repeated after it has changed.
+A module that has passed is repeated after it has changed.
+An unfinished or failed one continues with the tests that have not passed.
+If one of those fails, the omitted tests run again next time, because tests may depend on their order.
 """
 
 from __future__ import annotations
@@ -45,7 +47,10 @@ class Journal:
         self._units: dict[str, list[str]] = {}
         self._digests: dict[str, str] = {}
         self._phases: dict[str, set[str]] = {}
-        self._outcomes: dict[str, str] = {}
+        self._omitted = {
+            test: outcome for entry in self._earlier.values() for test, outcome in entry.get("done", {}).items()
+        }
+        self._outcomes: dict[str, str] = dict(self._omitted)
 
     def _read(self) -> Entries:
         stored: Entries = json.loads(self._path.read_text()) if self._path.exists() else {}
@@ -68,16 +73,17 @@ class Journal:
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_xdist_node_collection_finished(self, ids: list[str]) -> None:
-        self._collect(ids)
+        self._collect({*ids, *self._omitted})
 
     @pytest.hookimpl(wrapper=True)
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
         # The division into parts must see all tests.
         yield
         self._collect(item.nodeid for item in items)
-        done = {unit for unit, entry in self._earlier.items() if entry["tests"] == self._digests.get(unit)}
-        config.hook.pytest_deselected(items=[item for item in items if _unit_of(item.nodeid) in done])
-        items[:] = [item for item in items if _unit_of(item.nodeid) not in done]
+        units = [unit for unit, digest in self._digests.items() if self._earlier.get(unit, {}).get("tests") == digest]
+        done = {*self._omitted, *(test for unit in units for test in self._units[unit])}
+        config.hook.pytest_deselected(items=[item for item in items if item.nodeid in done])
+        items[:] = [item for item in items if item.nodeid not in done]
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if report.failed and not self._is_worker:
@@ -86,14 +92,23 @@ class Journal:
         phases = self._phases.setdefault(report.nodeid, set())
         if report.when == "call" or not report.passed:
             phases.add(report.outcome)
-        if self._is_worker or report.when != "teardown" or not phases or "failed" in phases:
+        if self._is_worker or report.when != "teardown" or not phases:
             return
-        self._outcomes[report.nodeid] = "skipped" if "skipped" in phases else "passed"
         unit = _unit_of(report.nodeid)
-        if all(test in self._outcomes for test in self._units[unit]):
-            counts = Counter(self._outcomes[test] for test in self._units[unit])
-            self._entries[unit] = {"source": self._source, "tests": self._digests[unit], **counts}
-            write_entries(self._path, self._entries)
+        if "failed" in phases:
+            for test in self._earlier.get(unit, {}).get("done", {}):
+                self._outcomes.pop(test, None)
+        else:
+            self._outcomes[report.nodeid] = "skipped" if "skipped" in phases else "passed"
+        self._record(unit)
+
+    def _record(self, unit: str) -> None:
+        done = {test: self._outcomes[test] for test in self._units[unit] if test in self._outcomes}
+        if len(done) == len(self._units[unit]):
+            self._entries[unit] = {"source": self._source, "tests": self._digests[unit], **Counter(done.values())}
+        else:
+            self._entries[unit] = {"source": self._source, "done": done}
+        write_entries(self._path, self._entries)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if self._earlier and session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:

@@ -151,7 +151,7 @@ def test_steps_name_existing_targets_and_modules():
 
 @pytest.mark.all
 @pytest.mark.parametrize("workers", ["0", "1"])
-def test_journal_repeats_only_unfinished_or_changed_modules(root, workers):
+def test_journal_repeats_only_unfinished_tests_and_changed_modules(root, workers):
     test = "def test_{0}():\n    with open('calls', 'a') as file: file.write('{0}')\n"
     (root / "test_one.py").write_text(test.format("a"))
     (root / "test_two.py").write_text(test.format("b") + "    open('fixed').close()\n" + test.format("c"))
@@ -169,9 +169,10 @@ def test_journal_repeats_only_unfinished_or_changed_modules(root, workers):
 
     assert run(root, "--setup-only") == (0, "", 0)
     assert run(root) == (1, "abc", 1)
+    assert run(root) == (1, "b", 1)
+    assert run(root) == (1, "bc", 1)
     (root / "fixed").touch()
-    assert run(root, "-k", "test_b") == (0, "b", 2)
-    assert run(root) == (0, "bc", 3)
+    assert run(root) == (0, "b", 3)
     git(root, "add", ".")
     git(root, "-c", "user.name=Test", "-c", "user.email=test@example.invalid", "commit", "-qm", "Record")
     git(root, "clone", "-q", ".", "clone")
@@ -180,4 +181,5 @@ def test_journal_repeats_only_unfinished_or_changed_modules(root, workers):
     (clone / "test_one.py").write_text(test.format("a") + "    pass\n")
     assert run(clone) == (0, "a", 3)
     (clone / "include/a.py").write_text("2")
+    assert run(clone, "-k", "test_b") == (0, "b", 1)
     assert run(clone) == (0, "abc", 3)
