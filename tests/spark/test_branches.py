@@ -178,10 +178,10 @@ def test_dry_run_uses_the_branch(server, rig, checkout, deployed, tmp_path, kind
 
 def test_other_commands_use_the_branch(server, rig, checkout, deployed, tmp_path):
     run(rig, server, checkout(deployed))
-    ratchet(server, "verify p --recompute")
+    assert "ok    recomputed transactions: 1 checked" in ratchet(server, "verify p --recompute")
     checkout(write_project(tmp_path / "data", fee=7))
     assert previewed(server) == [207]
-    ratchet(server, "verify p --recompute", exits=3)
+    assert "with other modules or data files: not recomputed" in ratchet(server, "verify p --recompute")
     nulls = write_project(tmp_path / "nulls", transforms=TRANSFORMS.replace("[price(n)", "[None"))
     assert run(rig, server, checkout(nulls)) == []
     assert "null" in ratchet(server, "release p --dry-run")
