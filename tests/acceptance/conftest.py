@@ -19,7 +19,7 @@ from ratchet.spec.loading import load_pipelines
 from tests.summary import noted
 
 from .line import PIPELINES, Line
-from .runs import LASTING_DAGS, MAINTENANCE
+from .runs import LESS_POLLING, MAINTENANCE
 from .transforms import HOLDS
 
 BUNDLES = "AIRFLOW__DAG_PROCESSOR__DAG_BUNDLE_CONFIG_LIST"
@@ -47,7 +47,7 @@ def stack_of(
     """
     holds = home.with_name(f"{home.name}-holds")
     holds.mkdir()
-    env = {"RATCHET_PIPELINES": pipelines, HOLDS: str(holds), BUNDLES: json.dumps(_bundles()), **LASTING_DAGS}
+    env = {"RATCHET_PIPELINES": pipelines, HOLDS: str(holds), BUNDLES: json.dumps(_bundles()), **LESS_POLLING}
     env |= more or {}
     with pytest.MonkeyPatch.context() as patch:
         # A spec names a directory among those of the test.

@@ -11,11 +11,15 @@ from typing import Any
 
 import httpx
 
-from tests.until import until
+from tests.until import DEADLINE_FACTOR, until
 
 MAINTENANCE = "maintenance"
-LASTING_DAGS = {"AIRFLOW__DAG_PROCESSOR__MIN_FILE_PROCESS_INTERVAL": "600"}
-"""For an Airflow whose DAG files nobody changes: read each quarter of a minute, they took a third of what it takes."""
+LESS_POLLING = {
+    "AIRFLOW__DAG_PROCESSOR__MIN_FILE_PROCESS_INTERVAL": "600",
+    # Beside other test processes, the CPU time of four scheduler loops a second matters more than their latency.
+    **({"AIRFLOW__SCHEDULER__SCHEDULER_IDLE_SLEEP_TIME": "1"} if DEADLINE_FACTOR > 1 else {}),
+}
+"""Settings that save CPU time in an Airflow whose DAG files do not change."""
 
 
 class Runs:
@@ -33,6 +37,11 @@ class Runs:
 
     def pause(self, paused: bool, dag_id: str | None = None) -> None:
         self._ok(self._http.patch(f"/dags/{dag_id or self.name}", json={"is_paused": paused}))
+
+    def reparse(self) -> None:
+        """Have the DAG's file parsed now. Airflow adds and removes a DAG's watchers only then."""
+        token = self._ok(self._http.get(f"/dags/{self.name}")).json()["file_token"]
+        self._ok(self._http.put(f"/parseDagFile/{token}"))
 
     def trigger(self, **conf: Any) -> str:
         """Start a run; its id."""

@@ -86,11 +86,13 @@ def test_a_halted_line_starts_nothing_and_goes_on_when_a_person_has_decided(arri
 def test_a_paused_pipeline_gathers_no_runs_and_takes_all_when_it_is_let_go(arriving: Line):
     before, known = arriving.head(), set(begun(arriving))
     arriving.pause(True)
+    arriving.reparse()
     arriving.publish(25)
     until("Airflow has let the watcher go", lambda: not arriving.watchers(), 90)
     arriving.publish(25)
     assert set(begun(arriving)) == known and not arriving.active()
     arriving.pause(False)
+    arriving.reparse()
     until("all is taken", lambda: is_idle(arriving), 90)
     started = {run: state for run, state in begun(arriving).items() if run not in known}
     assert list(started.values()) == ["success"] and arriving.head() == before + 1

@@ -16,7 +16,7 @@ from ratchet.dev.stack import Stack
 from ratchet.operate.migrate import migrate
 from ratchet.spec.periods import PERIODS_DAG
 from tests.acceptance.line import Line
-from tests.acceptance.runs import LASTING_DAGS, MAINTENANCE, Runs
+from tests.acceptance.runs import LESS_POLLING, MAINTENANCE, Runs
 from tests.ledger.running import here
 from tests.until import until
 
@@ -98,7 +98,7 @@ def ticks(cluster, scratch, tmp_path, monkeypatch):
         "AIRFLOW__CORE__DAGS_ARE_PAUSED_AT_CREATION": "True",
     }
     with (
-        Stack(scratch / "failover", env=env | LASTING_DAGS) as stack,
+        Stack(scratch / "failover", env=env | LESS_POLLING) as stack,
         Ticks(NAME, cluster.url, stack.kafka, stack.airflow_url, tmp_path, PIPELINES) as ticks,
     ):
         ticks.periods = Runs(PERIODS_DAG, stack.airflow_url)

@@ -4,7 +4,7 @@ import pytest
 
 from ratchet.dev.stack import Stack
 from ratchet.operate.migrate import migrate
-from tests.acceptance.runs import LASTING_DAGS
+from tests.acceptance.runs import LESS_POLLING
 from tests.acceptance.transforms import HOLDS
 from tests.until import until
 from tests.upgrade.releases import FORMAT_3, extract, python
@@ -21,7 +21,7 @@ def holds(scratch):
 @pytest.fixture(scope="package")
 def servers(scratch, holds):
     env = {"RATCHET_PIPELINES": PIPELINES, HOLDS: str(holds), "AIRFLOW__CORE__DAGS_ARE_PAUSED_AT_CREATION": "True"}
-    with Stack(scratch / "backfill", env=env | LASTING_DAGS) as stack:
+    with Stack(scratch / "backfill", env=env | LESS_POLLING) as stack:
         yield stack
 
 

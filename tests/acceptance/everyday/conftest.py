@@ -7,7 +7,7 @@ import pytest
 from ratchet.dev.stack import CHECKOUT, Stack
 from ratchet.operate.migrate import migrate
 from tests.acceptance.conftest import BUNDLES
-from tests.acceptance.runs import LASTING_DAGS
+from tests.acceptance.runs import LESS_POLLING
 
 from .job import PIPELINES, Job
 
@@ -23,7 +23,7 @@ def servers(scratch):
         BUNDLES: json.dumps(bundles),
         "AIRFLOW__CORE__DAGS_ARE_PAUSED_AT_CREATION": "True",
     }
-    with Stack(scratch / "everyday", env=env | LASTING_DAGS) as stack:
+    with Stack(scratch / "everyday", env=env | LESS_POLLING) as stack:
         yield stack
 
 

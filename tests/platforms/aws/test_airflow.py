@@ -18,7 +18,7 @@ import pytest
 from ratchet.dev.stack import Stack
 from ratchet.ledger.database.iam import AwsCredentials
 from tests.acceptance.line import Line
-from tests.acceptance.runs import LASTING_DAGS, MAINTENANCE
+from tests.acceptance.runs import LESS_POLLING, MAINTENANCE
 from tests.acceptance.test_secrets import dump
 from tests.acceptance.transforms import HOLDS
 
@@ -46,7 +46,7 @@ class Deployment:
         exits.callback(stopped.set)
         Thread(target=self._watch, args=(stopped,), daemon=True).start()
         self.command("migrate")
-        self.stack = exits.enter_context(Stack(home / "stack", env=self.env | LASTING_DAGS))
+        self.stack = exits.enter_context(Stack(home / "stack", env=self.env | LESS_POLLING))
         self.env["AIRFLOW_CONN_RATCHET_KAFKA"] = json.dumps({"conn_type": "kafka", "extra": self.stack.kafka})
 
     def line(self, name: str) -> Line:

@@ -14,7 +14,7 @@ from ratchet.source.kafka import Kafka
 from ratchet.source.properties import check_for_spark
 from ratchet.spark.engine import connect_session
 from ratchet.spark.reader import read
-from tests.acceptance.runs import LASTING_DAGS, Runs
+from tests.acceptance.runs import LESS_POLLING, Runs
 from tests.acceptance.test_secrets import dump
 from tests.until import until
 
@@ -29,7 +29,7 @@ SPECS = [module.PIPELINE for module in (callback, inline_pem, keytab)]
 @pytest.fixture(scope="module")
 def stack(cluster, scratch):
     env = {
-        **LASTING_DAGS,
+        **LESS_POLLING,
         "RATCHET_PIPELINES": f"{__package__}.pipelines",
         "AIRFLOW__APACHE_KAFKA__CALLBACK_ALLOWLIST": f"other.function, {CALLBACK}",
         "AIRFLOW__CORE__DAGS_ARE_PAUSED_AT_CREATION": "True",

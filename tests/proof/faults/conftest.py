@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.acceptance.runs import LASTING_DAGS, MAINTENANCE
+from tests.acceptance.runs import LESS_POLLING, MAINTENANCE
 from tests.summary import noted
 
 from .endure import endure
@@ -21,7 +21,7 @@ Endure = Callable[[Fault], None]
 @pytest.fixture(scope="package")
 def world(scratch) -> Iterator[World]:
     """All servers, with all that surrounds them in the test's hands."""
-    with World(scratch / "world", env=LASTING_DAGS, say=lambda line: None) as made:
+    with World(scratch / "world", env=LESS_POLLING, say=lambda line: None) as made:
         yield made
 
 

@@ -18,7 +18,7 @@ from ratchet.dev.stack import Stack
 from ratchet.dev.stack.server import Server
 from ratchet.operate.migrate import migrate
 from ratchet.spec.loading import load_pipelines, modules
-from tests.acceptance.runs import LASTING_DAGS
+from tests.acceptance.runs import LESS_POLLING
 
 from . import inject
 from .inject.ratchet_points import hook, points
@@ -51,7 +51,7 @@ def field(home: Path, names: set[str] | None = None, *, traced: bool = False) ->
     armoury, asked = Armoury(home / "faults"), home / "asked"
     asked.mkdir(parents=True, exist_ok=True)
     steered = {"RATCHET_PIPELINES": LINES, ASKED: str(asked), points.DIRECTORY: str(armoury.directory)}
-    env = {**steered, **LASTING_DAGS, "PYTHONPATH": str(INJECT)}
+    env = {**steered, **LESS_POLLING, "PYTHONPATH": str(INJECT)}
     env[f"AIRFLOW_CONN_{CATALOG.upper()}"] = json.dumps({"conn_type": "iceberg", "extra": catalog_in(asked)})
     specs = load_specs(asked)
     hook.install(str(armoury.directory), "runner")
