@@ -181,7 +181,7 @@ def test_other_commands_use_the_branch(server, rig, checkout, deployed, tmp_path
     assert "ok    recomputed transactions: 1 checked" in ratchet(server, "verify p --recompute")
     checkout(write_project(tmp_path / "data", fee=7))
     assert previewed(server) == [207]
-    assert "with other modules or data files: not recomputed" in ratchet(server, "verify p --recompute")
+    assert "recomputation of transaction 1, because the code has changed" in ratchet(server, "verify p --recompute")
     nulls = write_project(tmp_path / "nulls", transforms=TRANSFORMS.replace("[price(n)", "[None"))
     assert run(rig, server, checkout(nulls)) == []
     assert "null" in ratchet(server, "release p --dry-run")
