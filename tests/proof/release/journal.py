@@ -1,6 +1,6 @@
 """A pytest plugin: `--journal FILE` records the tests that pass on this source, and omits them from later runs.
 
-A module that has passed is repeated after it has changed.
+A module that has changed is repeated whole.
 An unfinished or failed one continues with the tests that have not passed.
 If one of those fails, the omitted tests run again next time, because tests may depend on their order.
 """
@@ -58,7 +58,11 @@ class Journal:
             unit: entry
             for unit, entry in stored.items()
             if entry["source"] == self._source and (self._root / module_of(unit)).exists()
+            if "done" not in entry or entry.get("module") == self._module_digest(unit)
         }
+
+    def _module_digest(self, unit: str) -> str:
+        return sha256((self._root / module_of(unit)).read_bytes()).hexdigest()[:12]
 
     def _collect(self, nodeids: Iterable[str]) -> None:
         self._units = grouped(sorted(nodeids), _unit_of)
@@ -107,7 +111,7 @@ class Journal:
         if len(done) == len(self._units[unit]):
             self._entries[unit] = {"source": self._source, "tests": self._digests[unit], **Counter(done.values())}
         else:
-            self._entries[unit] = {"source": self._source, "done": done}
+            self._entries[unit] = {"source": self._source, "module": self._module_digest(unit), "done": done}
         write_entries(self._path, self._entries)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:

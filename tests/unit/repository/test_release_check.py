@@ -171,6 +171,8 @@ def test_journal_repeats_only_unfinished_tests_and_changed_modules(root, workers
     assert run(root) == (1, "abc", 1)
     assert run(root) == (1, "b", 1)
     assert run(root) == (1, "bc", 1)
+    (root / "test_two.py").write_text((root / "test_two.py").read_text() + "    pass\n")
+    assert run(root) == (1, "bc", 1)
     (root / "fixed").touch()
     assert run(root) == (0, "b", 3)
     git(root, "add", ".")
