@@ -9,6 +9,7 @@ import pytest
 from ratchet.errors import NotRevisable
 from ratchet.ledger.connection import Ledger
 from ratchet.operate import actions, gaps
+from ratchet.operate.replays import replay
 from ratchet.protocol.commit import commit
 from tests.source.topics import make_topic
 
@@ -21,12 +22,19 @@ AUDIT = "the disk was restored", "somebody"
 def test_fill_needs_acceptance_after_a_log_has_grown_back(session, ledger_url, scratch):
     home, backup = scratch / "restored-fill", scratch / "backup-fill"
 
-    def send(tag):
-        rig.send(spec.source.name, *values(tag, 5), partition=1, keys=[b"key"] * 5)
+    def send(tag, key=b"key"):
+        rig.send(spec.source.name, *values(tag, 5), partition=1, keys=[key] * 5)
 
     def check_refusal():
         with pytest.raises(NotRevisable, match="last also lacks transaction 2"):
             rig.begin(spec, "first0", clears=1)
+
+    def run(run_id, clears=0):
+        for work in rig.begin(spec, run_id, clears):
+            rig.check(spec, work, rig.run(spec, work))
+        commit(ledger, spec, rig.claim)
+        with psycopg.connect(ledger_url) as conn:
+            return conn.execute("select k, tag, v from last order by k").fetchall()
 
     with Ledger(ledger_url) as ledger:
         with broker(home, session, ledger) as rig:
@@ -42,13 +50,12 @@ def test_fill_needs_acceptance_after_a_log_has_grown_back(session, ledger_url, s
         shutil.copytree(backup, log)
         with broker(home, session, ledger) as rig:
             check_refusal()
-            send("new")
+            send("new", key=b"other")
             check_refusal()
             actions.accept_loss(ledger, spec, partial(rig.client.offsets, spec.source), *AUDIT)
             check_refusal()
             gaps.accept(ledger, spec, "last", *AUDIT)
-            for work in rig.begin(spec, "first0", clears=1):
-                rig.check(spec, work, rig.run(spec, work))
-            commit(ledger, spec, rig.claim)
-    with psycopg.connect(ledger_url) as conn:
-        assert conn.execute("select k, tag, v from last").fetchall() == [("key", "old", 4)]
+            assert run("first0", clears=1) == []
+            assert run("new") == [("other", "new", 4)]
+            replay.queue_each(ledger, spec, [1], *AUDIT, stale=True)
+            assert run("fill") == [("key", "old", 4), ("other", "new", 4)]
