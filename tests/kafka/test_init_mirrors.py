@@ -154,7 +154,7 @@ def test_schemaless_rows_need_a_deletion_or_a_choice(source):
     source.publish(source.events("bare", "marker"), "marked", sampled=2)
     source.publish(source.events("bare", "tombstone"), "deleted")
     source.publish(source.events("bare", "tombstone"), sampled=2)
-    assert re.findall(r"\.(\w+) → append.*\n.*\n  WARNING.*--sink upsert", source.init().stderr) == ["t"]
+    assert re.findall(r"\.(\w+) → append.*(?:\n .*)*\n  WARNING.*--sink upsert", source.init().stderr) == ["t"]
     (source.folder / "shop.py").unlink()
     source.init("--sink", "upsert")
     assert list(source.tables().values()) == [[{"no": 1, "total": "BOI=", "day": 10}]] * 3
