@@ -19,11 +19,12 @@ AUDIT = "the disk was restored", "somebody"
 
 
 @pytest.mark.all
-def test_fill_needs_acceptance_after_a_log_has_grown_back(session, ledger_url, scratch):
-    home, backup = scratch / "restored-fill", scratch / "backup-fill"
+@pytest.mark.parametrize(("new_key", "filled"), [("other", [("key", "old", 4)]), ("key", [])], ids=["other", "same"])
+def test_fill_needs_acceptance_after_a_log_has_grown_back(session, ledger_url, scratch, new_key, filled):
+    home, backup = scratch / f"restored-fill-{new_key}", scratch / f"backup-fill-{new_key}"
 
-    def send(tag, key=b"key"):
-        rig.send(spec.source.name, *values(tag, 5), partition=1, keys=[key] * 5)
+    def send(tag, key="key"):
+        rig.send(spec.source.name, *values(tag, 5), partition=1, keys=[key.encode()] * 5)
 
     def check_refusal():
         with pytest.raises(NotRevisable, match="last also lacks transaction 2"):
@@ -50,12 +51,12 @@ def test_fill_needs_acceptance_after_a_log_has_grown_back(session, ledger_url, s
         shutil.copytree(backup, log)
         with broker(home, session, ledger) as rig:
             check_refusal()
-            send("new", key=b"other")
+            send("new", key=new_key)
             check_refusal()
             actions.accept_loss(ledger, spec, partial(rig.client.offsets, spec.source), *AUDIT)
             check_refusal()
             gaps.accept(ledger, spec, "last", *AUDIT)
             assert run("first0", clears=1) == []
-            assert run("new") == [("other", "new", 4)]
+            assert run("new") == [(new_key, "new", 4)]
             replay.queue_each(ledger, spec, [1], *AUDIT, stale=True)
-            assert run("fill") == [("key", "old", 4), ("other", "new", 4)]
+            assert run("fill") == [*filled, (new_key, "new", 4)]
