@@ -2,6 +2,7 @@ import os
 
 import pytest
 
+from ratchet import Arrivals
 from ratchet.dev.stack import Stack
 from ratchet.operate.migrate import migrate
 from tests.acceptance.runs import LESS_POLLING
@@ -47,6 +48,8 @@ def deployed(servers, holds, scratch):
         for dag in (name, "maintenance"):
             pipeline.find_dag(dag)
             pipeline.pause(False, dag)
+        if isinstance(pipeline.spec.runs, Arrivals):
+            pipeline.reparse()
         if pipeline.spec.schedule:
             until("Airflow has started the latest scheduled run", lambda: pipeline.runs(""))
         pipeline.catch_up()

@@ -61,6 +61,7 @@ def test_runs_commit_and_show_no_secret(cluster, stack):
             fill(cluster.plain, dag.name)
             dag.find_dag()
             dag.pause(False)
+            dag.reparse()
 
     def has_ended(dag: Runs) -> list[str]:
         for process in psutil.Process().children(recursive=True):
