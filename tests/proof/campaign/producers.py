@@ -14,6 +14,7 @@ from base64 import b64encode
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
+from functools import partial
 from threading import Event, Thread
 
 from confluent_kafka import KafkaException, Producer
@@ -88,7 +89,7 @@ class Producers:
     """All producers, each in a thread; a context manager that stops them.
 
     `properties` are client properties by their Java names, `rates` {pipeline: records a second}. They end when told
-    to, or when `committed` records are. Sizes and ends of transactions follow from `seed`.
+    to, or each when it has `committed` records. Sizes and ends of transactions follow from `seed`.
     """
 
     def __init__(
@@ -99,7 +100,9 @@ class Producers:
         committed: int | None = None,
     ):
         self._enough, self._stop = committed, Event()
-        self.lines = {name: Line(name, dict(properties), seed, rate, self._stopped) for name, rate in rates.items()}
+        self.lines = {
+            name: Line(name, dict(properties), seed, rate, partial(self._stopped, name)) for name, rate in rates.items()
+        }
         self._threads = [
             Thread(target=line.run, name=f"produce {line.name}", daemon=True) for line in self.lines.values()
         ]
@@ -141,8 +144,8 @@ class Producers:
         """{pipeline: what its producer has done}, for JSON."""
         return {name: asdict(line.tally) for name, line in self.lines.items()}
 
-    def _stopped(self) -> bool:
-        return self._stop.is_set() or (self._enough is not None and self.committed >= self._enough)
+    def _stopped(self, name: str) -> bool:
+        return self._stop.is_set() or (self._enough is not None and self.lines[name].tally.committed >= self._enough)
 
 
 class Line:

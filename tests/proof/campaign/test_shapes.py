@@ -42,7 +42,7 @@ BAD_KINDS = {"events": 1, "archive": 1, "sent": 3, "routed": 1}
 def produced(kafka) -> dict[str, str]:
     """Client properties; some records of every pipeline are in its topic, and all is decided."""
     create_topics(kafka.kafka, {**LINES, **dict.fromkeys(("sent-last", *ROUTES), 2)})
-    with Producers(kafka.kafka, 1, dict.fromkeys(LINES, 5_000.0), committed=25_000) as producers:
+    with Producers(kafka.kafka, 1, dict.fromkeys(LINES, 5_000.0), committed=4_000) as producers:
         producers.wait(60)
     for name in LINES:
         until("every record is committed or aborted", partial(is_decided, kafka.kafka, name))
