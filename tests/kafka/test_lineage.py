@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import threading
 from collections.abc import Iterator
+from unittest.mock import patch
 
 import psycopg
 import pytest
@@ -38,11 +40,10 @@ class Receiver:
 
 
 @pytest.fixture
-def receiver(monkeypatch) -> Iterator[Receiver]:
+def receiver() -> Iterator[Receiver]:
     made = Receiver(refuses=1)
-    with receiving(made.take) as url:
-        monkeypatch.setenv("OPENLINEAGE_URL", url)
-        monkeypatch.setenv("OPENLINEAGE_NAMESPACE", "the-airflow")
+    # The client adds variables of its own, so the whole environment must be restored.
+    with receiving(made.take) as url, patch.dict(os.environ, OPENLINEAGE_URL=url, OPENLINEAGE_NAMESPACE="the-airflow"):
         yield made
 
 
