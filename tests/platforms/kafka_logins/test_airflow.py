@@ -61,7 +61,8 @@ def test_runs_commit_and_show_no_secret(cluster, stack):
             fill(cluster.plain, dag.name)
             dag.find_dag()
             dag.pause(False)
-            dag.reparse()
+    # The DAGs share a file, and Airflow refuses a second request while the first is pending.
+    dags[0].reparse()
 
     def has_ended(dag: Runs) -> list[str]:
         for process in psutil.Process().children(recursive=True):
