@@ -586,6 +586,9 @@ class Oracle:
             replayed = gap.txids & {change.txid for change in sent if change.kind == "replay"}
             if gap.cause == "recomputed" and sent:
                 gap.txids = set()
+            elif gap.cause == "skipped":
+                # A row stays skipped if the replay has not changed its values.
+                gap.txids -= replayed - {row.txid for row in link.skipped.intersection(sink.rows())}
             elif sink.parent and replayed:
                 # All groups were sent, but compaction forgets the deleted ones.
                 gap.txids = {txid for txid in gap.txids if txid <= self.db.compacted and gap.cause != "added"}

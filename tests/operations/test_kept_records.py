@@ -59,3 +59,8 @@ def test_damaged_chunk_keeps_the_old_rows(operator):
         assert perform(operator, "replay", 1) == REFUSED
         apply(operator, ("restore_chunk", 1))
     apply(operator, ("replay", 1))
+
+
+def test_skipped_row_stays_a_gap_after_a_replay_with_the_same_values(operator):
+    apply(operator, KEEP, ("die_before_delivery", (2, 2, 2), 0), ("skip_row", STORE), ("recover",), ("replay", 1))
+    assert [(gap.subject, gap.cause, gap.txid) for gap in operator.reported_gaps()] == [(STORE, "skipped", 1)]
