@@ -26,7 +26,10 @@ def expected_gaps(oracle: Oracle) -> set[Entry]:
     entries = {Entry(EVERY_SINK, "voided", txid, True) for txid in db.voided - oracle.loaded() - db.placeholders}
     entries |= {Entry(EVERY_SINK, "accepted_loss", txid, True) for txid in db.lost.values()}
     for name, sink in oracle.written_sinks().items():
-        entries |= {Entry(name, "added", txid, True) for txid in sink.accepted - sink.loaded}
+        holes = oracle.unseen_holes(sink)
+        entries |= {
+            Entry(name, "added", txid, txid not in holes, txid in holes) for txid in sink.accepted - sink.loaded
+        }
         entries |= {Entry(name, "added", txid, False, oracle.is_wrong(sink)) for txid in oracle.unaccepted(sink)}
     for name, link in db.links.items():
         if oracle.sink_of(name).declared:
@@ -41,6 +44,10 @@ def check_gaps(oracle: Oracle, reported: set[Entry]) -> None:
     # A retired destination may stay listed, but must not alert.
     reported = {each for each in reported if not (each.subject in retired and each.accepted)}
     expected = expected_gaps(oracle)
+    # A gap alerts as a whole, also with its transactions that precede a hole.
+    with_holes = {name for name, sink in oracle.written_sinks().items() if oracle.unseen_holes(sink)}
+    either = {each._replace(accepted=False, wrong=True): each for each in expected if each.subject in with_holes}
+    reported = {either[each] if each in either and either[each].accepted else each for each in reported}
     assert reported == expected, (
         f"status omits the gaps {sorted(expected - reported)} and invents {sorted(reported - expected)}"
     )

@@ -64,6 +64,8 @@ class Sink:
     accepted: set[int] = field(default_factory=set)
     """The transactions whose absence the operator has accepted."""
     is_partly_filled: bool = False
+    gained: set[int] = field(default_factory=set)
+    """The transactions that replays have added since the operator last accepted its gaps."""
 
     def key(self, row: Row) -> object:
         return KEYED[self.kind][0](row)
@@ -348,6 +350,11 @@ class Oracle:
         last = max(self.unaccepted(sink), default=0)
         return sink.kind in KEYED and last > 0 and (sink.is_partly_filled or any(txid < last for txid in sink.loaded))
 
+    def unseen_holes(self, sink: Sink) -> set[int]:
+        """Return the accepted transactions that a keyed sink lacks after one that it has gained since."""
+        missing = sink.accepted - sink.loaded if sink.kind in KEYED else set()
+        return {txid for txid in missing if any(each < txid for each in sink.gained)}
+
     def overriding(self, txid: int) -> set[int]:
         """Return the missing transactions whose rows could win over those that a replay would fill in."""
         return {
@@ -361,6 +368,7 @@ class Oracle:
     def accept_gaps(self, name: str) -> None:
         if sink := self.db.sinks.get(name):
             sink.accepted, sink.is_partly_filled = sink.accepted | self.unaccepted(sink), False
+            sink.gained = set()
         else:
             link = self.db.links[name]
             link.gaps, link.backlog_accepted = [replace(gap, accepted=True) for gap in link.gaps], link.is_catching_up
@@ -492,6 +500,7 @@ class Oracle:
             db.sinks[name].accepted.add(txid)
         for sink in (each for each in sinks.values() if not each.parent):
             is_fill = was_loaded and not is_release and txid in self.unaccepted(sink)
+            sink.gained |= {txid} - sink.loaded if replaces else set()
             sink.loaded |= set() if is_release else {txid}
             is_fill |= bool(rows) and txid <= max(self.unaccepted(sink), default=0)
             sink.is_partly_filled = (sink.is_partly_filled or is_fill) and bool(self.unaccepted(sink))

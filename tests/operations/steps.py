@@ -404,13 +404,14 @@ class Operator(Deployment):
         assert set(plan.txids) == {*result.txids, *result.before}, f"the dry run shows {plan}, but not {result}"
         return result
 
-    def replay_stale(self) -> bool:
+    def replay_stale(self, only: range | None = None) -> bool:
         if self.db.requests:
             self.run()
-        stale, before = self.stale_txids(), set(self.db.commits)
+        stale, before = {txid for txid in self.stale_txids() if txid in (only or [txid])}, set(self.db.commits)
         self.db.fills |= stale
         previews = [preview_replay(self, txid, stale=True) for txid in sorted(stale) if self.dry_runs]
-        result = self._command(self.queue_selection, self.spec, replay_plan.Selection(stale=True), may_refuse=False)
+        selection = replay_plan.Selection(stale=True, txids=only)
+        result = self._command(self.queue_selection, self.spec, selection, may_refuse=False)
         queued = {*result.txids, *result.before}
         # A replay that has stopped to keep values is not repeated with the same code.
         due = set(filter(self.can_revise, stale)).difference(dict(self.stopped))

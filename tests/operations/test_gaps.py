@@ -59,6 +59,14 @@ def test_only_a_stale_replay_fills_an_accepted_gap(operator):
     assert not operator.reported_gaps()
 
 
+def test_partial_fill_of_an_accepted_gap_is_wrong(operator):
+    apply(operator, ("deploy", [("Append", None)]), LOAD, LOAD, LOAD)
+    apply(operator, ("add_sink", "Upsert", "Table"), ("accept_gap", "sink_1"), ("replay_stale", range(2, 3)))
+    assert operator.reported_gaps() == {Entry("sink_1", "added", txid, False, wrong=True) for txid in (1, 3)}
+    apply(operator, ("accept_gap", "sink_1"), ("replay", 2), ("replay_stale", range(3, 4)))
+    assert operator.reported_gaps() == {Entry("sink_1", "added", 1, True)}
+
+
 def test_loss_of_planned_and_unplanned_records(operator):
     apply(operator, ("deploy", [("Append", "Table")]), ("die_before_commit", (2, 2, 2)), ("abort", 1))
     apply(operator, ("delete_records", 0, 3))

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from ratchet.errors import IllegalMove
-from ratchet.ledger import gaps, history
+from ratchet.ledger import history
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.gaps import Acceptance
 from ratchet.ledger.transactions import read_transaction
@@ -21,11 +19,11 @@ ACCEPT_GAP = "accept-gap"
 def accept(ledger: Ledger, spec: Pipeline, name: str, reason: str, who: str, *, dry_run: bool = False) -> Outcome:
     """Accept the gaps of the sink or destination with this name or address. They stay listed, and can still be filled.
 
-    Raises IllegalMove if it has no unaccepted gap.
+    Raises IllegalMove if it has no gap that alerts.
     """
     with ledger.begin(dry_run=dry_run) as conn:
         line = lock(conn, spec)
-        alerting = [gap for gap in sink_gaps.current(conn, spec, line) if not gap.accepted]
+        alerting = list(filter(sink_gaps.alerts, sink_gaps.current(conn, spec, line)))
         selected = [gap for gap in alerting if name == (gap.destination or gap.sink)]
         if not selected:
             others = ", ".join(dict.fromkeys(str(gap.destination or gap.sink) for gap in alerting))
@@ -34,7 +32,7 @@ def accept(ledger: Ledger, spec: Pipeline, name: str, reason: str, who: str, *, 
                 + (f"These have one: {others}." if others else "No sink or destination has one.")
             )
         for gap in selected:
-            gaps.save(conn, replace(gap, accepted=Acceptance(who, reason)))
+            sink_gaps.accept(conn, gap, Acceptance(who, reason))
         problems = "; ".join(map(problem_of, selected))
         if line.last_txid:
             newest = read_transaction(conn, spec.name, line.last_txid, lock=True)

@@ -26,6 +26,8 @@ from ratchet.values.txids import Txids
 
 _PARTIAL = "partial"
 """Marks the gap of a keyed sink that has some of its history, instead of simply starting after the gap."""
+_FILLED_FROM = "filled_from"
+"""The first transaction that a keyed sink has gained before the end of a gap, since that gap was accepted."""
 _VOIDED = "voided"
 """Marks an accepted loss whose transaction has no other records."""
 
@@ -68,7 +70,19 @@ def is_added(gap: Gap) -> bool:
 
 def is_wrong(gap: Gap) -> bool:
     """Return whether the gap leaves wrong rows in a keyed sink, which no operator has accepted."""
-    return is_added(gap) and gap.accepted is None and _PARTIAL in gap.detail
+    if gap.accepted:
+        return _FILLED_FROM in gap.detail and gap.detail[_FILLED_FROM] < gap.txids.last
+    return is_added(gap) and _PARTIAL in gap.detail
+
+
+def alerts(gap: Gap) -> bool:
+    """Return whether the gap has to be filled or accepted. An acceptance does not cover a later partial fill."""
+    return gap.accepted is None or is_wrong(gap)
+
+
+def accept(conn: Connection, gap: Gap, accepted: Acceptance) -> None:
+    detail = {key: value for key, value in gap.detail.items() if key != _FILLED_FROM}
+    gaps.save(conn, replace(gap, detail=detail, accepted=accepted))
 
 
 def skipped_sinks(conn: Connection, spec: Pipeline, line: Line, txid: int) -> tuple[str, ...]:
@@ -122,7 +136,12 @@ def record_revision(
     track(conn, spec, line)
     stored, own = _of_declared(gaps.of_sinks(conn, spec.name), _names(spec)), Txids.of([row.txid])
     excluding = _excluding(stored, line, row.txid)
+    is_voided = row.txid not in _committed(line, stored)
+    keyed = {sink.name for sink in spec.sinks if isinstance(sink, Keyed) and sink.name in applied}
+    gaining = keyed & {gap.sink for gap in stored if row.releases is None and (is_voided or row.txid in gap.txids)}
     for gap in (each for each in stored if each.cause in (GapCause.ADDED, GapCause.VOIDED)):
+        if gap.accepted and gap.sink in gaining and row.txid < gap.detail.get(_FILLED_FROM, gap.txids.last):
+            gap = gaps.save(conn, replace(gap, detail={**gap.detail, _FILLED_FROM: row.txid}))
         if gap.sink and gap.sink not in applied:
             if gap is excluding.get(gap.sink) and row.txid not in gap.txids:
                 gaps.save(conn, replace(gap, txids=gap.txids | own))

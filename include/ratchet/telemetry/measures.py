@@ -59,7 +59,7 @@ GIVEN_UP = Metric(
     "{revision}",
     "Replays and releases that were given up, and not dismissed or requested again",
 )
-GAPS = Metric("ratchet.gaps", "{gap}", "Unaccepted gaps in sinks and attached destinations")
+GAPS = Metric("ratchet.gaps", "{gap}", "Gaps to fill or accept in sinks and attached destinations")
 PERIODS_OVERDUE = Metric(
     "ratchet.periods.overdue",
     "s",

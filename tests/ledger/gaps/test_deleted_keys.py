@@ -10,7 +10,7 @@ from ratchet.errors import ReplayLoss
 from ratchet.operate import gaps
 from ratchet.operate.actions import void
 from ratchet.operate.deletion.erase_records import erase_records
-from ratchet.operate.replays import release, replay
+from ratchet.operate.replays import plan, release, replay
 from ratchet.operate.replays.progress import progress
 from ratchet.operate.snapshot.status import status
 from ratchet.protocol import commit
@@ -55,6 +55,15 @@ class Sales(Outage):
 
     def queue(self, *txids, **options):
         return replay.queue_each(self._ledger, self.spec, txids, *AUDIT, **options)
+
+    def fill(self, *txids):
+        self.queue(*txids, stale=True)
+        self.commit()
+
+    def notes(self, *txids):
+        with self._ledger.snapshot() as conn:
+            selection = plan.Selection(stale=True, txids=range(txids[0], txids[-1] + 1))
+            return " ".join(plan.plan(conn, self.spec, selection).notes)
 
 
 @pytest.fixture
@@ -114,6 +123,55 @@ def test_only_stale_fills_an_accepted_gap(history, revise):
         assert not progress(conn, box.spec, [1], None).is_finished
     box.commit()
     assert box.keys() == expected and box.gaps() == box.verify() == []
+
+
+def test_partial_fill_of_an_accepted_gap_is_reported(history):
+    box = history()
+    box.deploy(declare(added()))
+    box.accept()
+    assert "WARNING: added still lacks transaction 2" in box.notes(1) and "WARNING" not in box.notes(1, 2)
+    box.fill(1)
+    assert box.keys() == [1, 2, 3] and box.gaps() == [(((2, 2),), True)] and "may be wrong" in box.verify()[0]
+    box.fill(2)
+    assert box.keys() == [2, 3] and box.gaps() == box.verify() == []
+
+
+@slow
+def test_accepted_partial_fill_alerts_only_after_another(history):
+    box = history()
+    box.finish(box.start(3, {2: None}))
+    box.deploy(declare(added()))
+    box.accept()
+    for txid in (1, 2):
+        box.fill(txid)
+        assert box.gaps() == [(((txid + 1, 3),), True)]
+        box.accept()
+        box.replay(1)
+        assert box.gaps() == [(((txid + 1, 3),), False)] and box.verify() == []
+
+
+@slow
+def test_filling_the_end_of_an_accepted_gap_only_moves_the_start(history):
+    box = history()
+    box.finish(box.start(3, {4: 4}))
+    box.deploy(declare(added()))
+    box.accept()
+    assert "WARNING" not in box.notes(2, 3)
+    box.fill(2, 3)
+    assert box.keys() == [4] and box.gaps() == [(((1, 1),), False)] and box.verify() == []
+
+
+@slow
+def test_voided_load_before_a_shortened_accepted_gap_is_reported(history):
+    box = history(voided=True)
+    box.finish(box.start(3, {4: 4}))
+    box.deploy(declare(added()))
+    box.accept()
+    box.fill(3)
+    by_voided(box)
+    assert 1 in box.keys() and box.gaps() == [(((2, 2),), True)]
+    box.fill(2)
+    assert box.keys() == [2, 3, 4] and box.gaps() == box.verify() == []
 
 
 @slow

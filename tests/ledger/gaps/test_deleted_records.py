@@ -99,8 +99,8 @@ def test_fill_after_retention_needs_acceptance(box, start, sink):
     gaps.accept(box._ledger, box.spec, re.search(r"`ratchet accept-loss sales --gap (\w+)", message)[1], *AUDIT)
     assert box.complete(box.backfill(2, clear=1))[0] and box.added() == []
     assert "and then `ratchet replay sales --stale" in message
-    replay.queue_each(box._ledger, box.spec, [2], *AUDIT, stale=True)
-    assert box.drain("last") == "" and box.added() == [-2] and box.verify() == []
+    replay.queue_each(box._ledger, box.spec, [2, 3], *AUDIT, stale=True)
+    assert box.drain("last") == box.drain("final") == "" and box.added() == [-2] and box.verify() == []
 
 
 @pytest.mark.slow
@@ -128,8 +128,8 @@ def test_replay_from_before_the_sink_is_checked_when_adopted(box, state):
     gaps.accept(box._ledger, box.spec, "added", *AUDIT)
     actions.retry(box._ledger, box.spec, 2, "me")
     assert box.drain("retry") == "" and box.added() == []
-    replay.queue_each(box._ledger, box.spec, [2], *AUDIT, stale=True)
-    assert box.drain("last") == "" and box.added() == [-2] and box.verify() == []
+    replay.queue_each(box._ledger, box.spec, [2, 3], *AUDIT, stale=True)
+    assert box.drain("last") == box.drain("final") == "" and box.added() == [-2] and box.verify() == []
 
 
 @pytest.mark.slow

@@ -152,6 +152,8 @@ def test_fill_that_could_be_overridden_needs_acceptance(open_shop, sink, safe):
     shop.run(command)
     shop.run(STALE, 1)
     shop.box.commit()
+    assert gaps(shop) == [("added", "added", [[2, 2]], True, False)] and alerting(shop) == 1
+    shop.run(acceptance(shop.run("status shop")))
     assert gaps(shop) == [("added", "added", [[2, 2]], False, True)] and shop.box.verify() == []
 
 

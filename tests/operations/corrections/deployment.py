@@ -182,7 +182,9 @@ class Deployment(Sandbox):
         for each in reports:
             txids = {txid for first, last in each.txids for txid in range(first, last + 1)}
             missing[each.sink] |= txids
-            accepted[each.sink] |= txids if each.accepted else set()
+            # A partial fill makes an accepted gap alert again, but Backfills still skip it.
+            before = self.now.accepted.get(each.sink, set()) if self.snapshots else set()
+            accepted[each.sink] |= txids if each.accepted else txids & before
         return Snapshot(
             rows={sink: Counter(map(Row.of, self.select(f"select * from {sink}"))) for sink in self.code.sinks},
             copies={sink: self._copy(sink) for sink in filter(specs.has_destination, self.code.sinks)},

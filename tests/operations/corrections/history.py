@@ -38,7 +38,7 @@ class History:
     """The records that a deletion hid when an erasure began, by sink."""
     accepted_losses: set[tuple[int, Code]] = field(default_factory=set)
     partly_filled: set[str] = field(default_factory=set)
-    """The sinks that the operator has asked to fill as far as possible, or has accepted as wrong."""
+    """The sinks that the operator has accepted as wrong."""
 
     def offsets_of(self, txid: int) -> set[int]:
         return {offset for offset, each in self.txids.items() if each == txid}

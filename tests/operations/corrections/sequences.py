@@ -156,7 +156,11 @@ def _choices(op: Operator, random: Random, obstacles: bool) -> Iterator[Choice]:
     kinds += [ref.APPEND, ref.FIRST, ref.BY_CUSTOMER]
     names = (f"{kind}_2" for kind in kinds)
     yield 2.5 * (len(code.sinks) < MAX_SINKS), "add_sink", _each(name for name in names if name not in code.sinks)
-    yield 6, "accept_gap", _each(sink for sink, gap in op.now.gaps.items() if gap - op.now.accepted[sink])
+    yield (
+        6,
+        "accept_gap",
+        _each(sink for sink, gap in op.now.gaps.items() if gap - op.now.accepted[sink] or sink in op.now.wrong),
+    )
     yield 2 * (REFUNDS in code.sinks), "reload_route", _each((True, False))
     yield 0.7 * _has_refunds(op), "remove_route", [()]
     yield 1, "replay_one", _each(sorted(loaded))

@@ -144,7 +144,6 @@ class Operator(Deployment):
         self.trace += [f"#   {each}" for each in result.problems]
         if accept_loss:
             self._accept_loss(*selected.txids)
-        self.history.partly_filled |= {sink for sink, gap in self.now.accepted.items() if gap}
         return not (self.run_all() or result.problems)
 
     def release_letters(self, txid: int) -> bool:

@@ -56,9 +56,9 @@ def lookup_warning(spec: Pipeline) -> list[str]:
 
 
 def pruned_gaps(conn: Connection, spec: Pipeline, line: Line) -> Iterator[str]:
-    """Describe the unaccepted gaps that no replay can fill because their transactions are pruned."""
+    """Describe the alerting gaps that no replay can fill because their transactions are pruned."""
     for gap in filter(sink_gaps.is_added, sink_gaps.current(conn, spec, line)):
-        if gap.sink and not gap.accepted and (pruned := gap.txids & Txids.between(1, line.pruned)):
+        if gap.sink and sink_gaps.alerts(gap) and (pruned := gap.txids & Txids.between(1, line.pruned)):
             remedy = f"accept that with `{command_for('accept-loss', spec.name, '--gap', gap.sink)}`"
             yield f"sink {gap.sink} cannot get {spans(pruned)}, because {Reason.PRUNED.value}; {remedy}"
 

@@ -33,6 +33,7 @@ from ratchet.protocol.times.time_ranges import Overlap, has_range, in_flight, ov
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
+from ratchet.values.txids import Txids
 
 LISTED = 100
 UNCOMMITTED = "records from this period are processed but not yet committed"
@@ -287,13 +288,21 @@ def _examine(eligibility: Eligibility, txids: Sequence[int], selection: Selectio
 def _accepted_gaps(eligibility: Eligibility, txids: Sequence[int], *, stale: bool) -> list[str]:
     """Say whether the replay fills the accepted gaps of keyed sinks."""
     conn, spec, line = eligibility.conn, eligibility.spec, eligibility.line
-    accepted = [gap.txids for gap in gaps.of_sinks(conn, spec.name) if gap.accepted]
-    in_gaps = [txid for txid in txids if any(txid in each for each in accepted)][:LISTED]
+    accepted = [gap for gap in gaps.of_sinks(conn, spec.name) if gap.accepted]
+    in_gaps = [txid for txid in txids if any(txid in gap.txids for gap in accepted)][:LISTED]
     if not (names := sorted({name for txid in in_gaps for name in sink_gaps.skipped_sinks(conn, spec, line, txid)})):
         return []
-    if stale:
-        return [f"this also fills the accepted gap of {', '.join(names)}"]
-    return [sink_gaps.describe_skipped(spec, names)]
+    if not stale:
+        return [sink_gaps.describe_skipped(spec, names)]
+    notes, selected = [f"this also fills the accepted gap of {', '.join(names)}"], Txids.of(txids)
+    for name in names:
+        missing = Txids.from_ranges(each for gap in accepted if gap.sink == name for each in gap.txids.ranges)
+        if (filled := missing & selected) and (later := (missing - selected) & Txids.between(filled.first, line.head)):
+            notes.append(
+                f"WARNING: {name} still lacks {spans(later)} afterwards, so it is reported as WRONG until you fill the "
+                "rest or accept its gap again"
+            )
+    return notes
 
 
 def _rows(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> dict[str, int]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import filterfalse
 
 from sqlalchemy import Connection
 
@@ -66,7 +67,7 @@ def of_spec(conn: Connection, spec: Pipeline) -> tuple[GapReport, ...]:
 def reports(gaps: Sequence[Gap], destinations: Sequence[DestinationRow]) -> tuple[GapReport, ...]:
     """Report the gaps that affect any rows, with the accepted ones last."""
     by_address = {each.destination: each for each in destinations}
-    alerting = sorted((gap for gap in gaps if not gap.accepted), key=lambda gap: gap.destination or "")
+    alerting = sorted(filter(sink_gaps.alerts, gaps), key=lambda gap: gap.destination or "")
     return tuple(
         GapReport(
             gap.sink,
@@ -76,11 +77,11 @@ def reports(gaps: Sequence[Gap], destinations: Sequence[DestinationRow]) -> tupl
             gap.first_step,
             gap.last_step,
             sink_gaps.is_wrong(gap),
-            gap.accepted,
+            None if sink_gaps.alerts(gap) else gap.accepted,
             problem_of(gap),
-            None if gap.accepted else _remedy(gap, by_address.get(gap.destination or "")),
+            _remedy(gap, by_address.get(gap.destination or "")) if sink_gaps.alerts(gap) else None,
         )
-        for gap in (*alerting, *(each for each in gaps if each.accepted))
+        for gap in (*alerting, *filterfalse(sink_gaps.alerts, gaps))
         if gap.txids or not gap.is_open
     )
 
