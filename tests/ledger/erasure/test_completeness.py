@@ -12,12 +12,14 @@ from ratchet.operate.deletion import record_keys
 from ratchet.operate.kept.deletion import expire
 from ratchet.operate.replays import replay
 from ratchet.operate.snapshot.status import status
+from ratchet.operate.verification import pinning
+from ratchet.operate.verification.destinations import tally
 from ratchet.testing import Record
-from tests.ledger.retention.sandbox import AUDIT
+from tests.ledger.retention.sandbox import AUDIT, undelivered
 
 from .sandbox import ALICE, BOB, FIELDS, LATEST, ORDERS, TOTALS, order, spec_of
 from .test_matching import locations
-from .test_replays import copied, delivering
+from .test_replays import cancel, copied, delivering
 
 slow = pytest.mark.slow
 FIRSTS = First("firsts", key="customer string not null", columns="amount int")
@@ -225,6 +227,69 @@ def test_deletion_by_a_transform_protects_another_row(open_box, monkeypatch, pat
     box.commit()
     assert result.rows == {1: 1, 2: 1} and "1 kept deletion" in locations(result)
     assert box.query("table latest") == [] and box.verify() == []
+
+
+@slow
+@pytest.mark.parametrize("options", [{"key": "id int"}, {"key": "number bigint", "order": "amount"}])
+@pytest.mark.parametrize("can_transform", [True, False])
+def test_row_stays_deleted_if_its_key_was_reused(open_box, request, options, can_transform):
+    box = open_box(spec_of(Upsert("latest", columns=FIELDS, **options), transform=f"{__name__}:cancelling"))
+    box.commit([order(1, ALICE, 1), order(2, BOB, 20)])
+    box.commit([order(1, ALICE, 9), order(1, ALICE, 10)])
+    if not can_transform:
+        request.getfixturevalue("without_transform")
+    box.erase_records(customer=ALICE)
+    assert box.query("select amount from latest order by 1") == [{"amount": 10}, {"amount": 20}]
+    cancel(box)
+    box.commit()
+    assert box.query("select amount from latest") == [{"amount": 20}] and box.pending() and box.verify() == []
+    assert box.erase_records(customer=ALICE).replays == (1,)
+    box.commit()
+    assert not box.pending() and not box.tables_with(ALICE) and box.verify() == []
+
+
+@pytest.fixture
+def without_transform(monkeypatch):
+    monkeypatch.setattr(record_keys, "spark_reason", lambda _: "it takes a DataFrame")
+
+
+@slow
+def test_unknown_deletion_of_another_row_is_reported(open_box, without_transform):
+    box = open_box(spec_of(LATEST, transform=f"{__name__}:cancelling"))
+    box.commit([order(1, BOB)])
+    box.commit([order(1, ALICE, 9), order(1, ALICE, 10)])
+    plan = box.erase_records(dry_run=True, customer=ALICE)
+    assert plan.reverted == {"latest": 1} and plan.problems
+
+
+@slow
+def test_commits_continue_while_rows_are_masked(open_box, monkeypatch, without_transform):
+    box, blank = open_box(spec_of(LATEST)), Upsert.blank
+    box.commit([order(1, ALICE, 1)])
+    box.commit([order(1, ALICE, 2)])
+
+    def blank_and_commit(*arguments):
+        txids = blank(*arguments)
+        box.query("select from ratchet.pipelines for no key update nowait")
+        box.commit([order(2, BOB)])
+        return txids
+
+    monkeypatch.setattr(Upsert, "blank", blank_and_commit)
+    box.erase_records(customer=ALICE)
+    box.commit()
+    assert box.ids("latest") == [2] and not box.tables_with(ALICE) and box.verify() == []
+
+
+@slow
+def test_masked_row_is_no_fault_of_a_lagging_destination(open_box, monkeypatch, without_transform):
+    monkeypatch.setattr(pinning, "WAIT_SECONDS", 0)
+    box, _ = delivering(open_box, copied(LATEST))
+    box.commit([order(1, ALICE, 1)])
+    with undelivered():
+        box.commit([order(1, ALICE, 2)])
+    box.erase_records(customer=ALICE)
+    (check,) = tally(box.ledger, box.spec, box._open, contents=True)
+    assert not check.faults and "earlier state is no longer known" in repr(check)
 
 
 @slow

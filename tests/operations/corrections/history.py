@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from .reference import TOTALS, UPSERT, Code, Order, Row, load
+from .reference import CANCELLATION, TOTALS, UPSERT, Code, Order, Row, load
 
 
 @dataclass(frozen=True)
@@ -36,6 +36,8 @@ class History:
     """The records that precede a sink's reload, or that the operator has erased from that sink alone."""
     deleted: defaultdict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
     """The records that a deletion hid when an erasure began, by sink."""
+    superseded: defaultdict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
+    """The hidden records of erasures that could not run the transform. They count as deletions until their replay."""
     accepted_losses: set[tuple[int, Code]] = field(default_factory=set)
     partly_filled: set[str] = field(default_factory=set)
     """The sinks that the operator has accepted as wrong."""
@@ -58,4 +60,6 @@ class History:
         parent = UPSERT if sink == TOTALS else sink
         omitted = self.late | self.withheld[parent] | (self.deleted[parent] & self.erased)
         offsets = (offset for offset in codes if offset not in omitted and self.txids[offset] not in without_txids)
-        return Counter(load(sink, ((offset, self.orders[offset], codes[offset]) for offset in offsets)))
+        deletions = {offset: self.orders[offset]._replace(kind=CANCELLATION) for offset in self.superseded[parent]}
+        records = ((offset, deletions.get(offset, self.orders[offset]), codes[offset]) for offset in offsets)
+        return Counter(load(sink, records))

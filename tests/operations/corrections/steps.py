@@ -23,7 +23,7 @@ from tests.proof.witness.chunks import ERASURES
 
 from . import assertions, specs
 from .deployment import Deployment
-from .reference import APPEND, BY_CUSTOMER, BY_DAY, ORDERS, REFUNDS, TOTALS, Order, kind_of, midnight
+from .reference import APPEND, BY_CUSTOMER, BY_DAY, ORDERED, ORDERS, REFUNDS, TOTALS, UPSERT, Order, kind_of, midnight
 
 AUDIT = "requested", "operator"
 """The reason and the user of every command."""
@@ -190,6 +190,9 @@ class Operator(Deployment):
         history.erased |= erased
         for sink, gap in self.now.gaps.items():
             history.deleted[sink] |= assertions.deleted_records(history, sink, gap, only_received=True)
+            if erased and not endpoints and kind_of(sink) in (UPSERT, ORDERED):
+                hidden = filter(history.is_loaded, history.erased - {row.offset for row in self.now.rows[sink]})
+                history.superseded[sink] |= {offset for offset in hidden if history.txids[offset] in result.replays}
         return result, erased
 
     def _finish_erasure(self, result: Erased, disturbance: str | None) -> bool:

@@ -50,6 +50,7 @@ SEQUENCES = {
         COMPLETE,
     ),
     "unfinished erasure": (PLAIN, [BOTH, DELETE, (*ERASE, "cancelled")], INCOMPLETE),
+    "reused key": (PLAIN, [BOTH, ("load", ANN._replace(kind=CANCELLATION), ANN), (*ERASE, "cancelled")], INCOMPLETE),
     "corrected field": (
         Code(reads_seller=True),
         [("load", ANN, Order("b", seller="ann")), ("change", {"reads_seller": False}), ("replay_stale", True), ERASE],

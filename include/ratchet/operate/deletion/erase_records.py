@@ -106,7 +106,10 @@ def erase_records(
     with ledger.begin() as conn:
         # The chunks of an unfinished copy from Kafka could not be searched.
         kept_copies.restart_partial(conn, spec.name)
-        _apply(conn, search, plan, coverage.obstacles, reason, who, say)
+        masked = _rewrite(conn, search, findings, say)
+        _apply(conn, search, plan, coverage.obstacles, reason, who)
+        for each in masked:
+            record_erasures.record_masked(conn, spec.name, *each)
         _record_findings(conn, spec, coverage, findings, reason, who)
     orphans.discard_finished(ledger, spec.name)
     erasures.complete(ledger, spec)
@@ -215,21 +218,25 @@ def _pending(conn: Connection, spec: Pipeline) -> tuple[str, ...]:
     return tuple(each.message for each in erasures.pending(conn, spec.name, spec))
 
 
-def _apply(
-    conn: Connection,
-    search: Search,
-    plan: Erased,
-    impossible: Mapping[int, Reason],
-    reason: str,
-    who: str,
-    say: Callable[[str], None],
-) -> None:
-    spec, name, matches = search.spec, search.spec.name, search.by_txid()
-    # Replays and expiry wait while the chunks are rewritten, but new transactions can commit.
+def _rewrite(
+    conn: Connection, search: Search, findings: Sequence[Findings], say: Callable[[str], None]
+) -> list[key_versions.Masked]:
+    """Rewrite the chunks and deltas. Replays and expiry wait meanwhile, but new transactions can commit."""
+    name, masked = search.spec.name, list[key_versions.Masked]()
     lock_rows(conn, name)
-    for txid, positions in matches.items():
+    for txid, positions in search.by_txid().items():
         say(f"{name}: rewriting transaction {txid}")
         _remove(conn, name, txid, positions)
+    for each in findings:
+        if isinstance(each.sink, Upsert):
+            masked += key_versions.mask(conn, name, each.sink, each.deleted)
+    return masked
+
+
+def _apply(
+    conn: Connection, search: Search, plan: Erased, impossible: Mapping[int, Reason], reason: str, who: str
+) -> None:
+    spec, name, matches = search.spec, search.spec.name, search.by_txid()
     lock_pipeline(conn, name)
     coverage = _coverage(conn, search)
     if coverage.obstacles.keys() != impossible.keys():
@@ -257,9 +264,6 @@ def _apply(
 def _record_findings(
     conn: Connection, spec: Pipeline, coverage: Coverage, findings: Sequence[Findings], reason: str, who: str
 ) -> None:
-    for each in findings:
-        if isinstance(each.sink, Upsert):
-            key_versions.mask(conn, spec.name, each.sink, each.deleted)
     unreachable = coverage.unreachable
     rows = {each.sink.name: [row.reference for row in each.remaining if row.txid in unreachable] for each in findings}
     remaining_rows.add(conn, spec.name, rows, who, reason)

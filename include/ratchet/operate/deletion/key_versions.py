@@ -10,7 +10,6 @@ import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, Text, cast, func, select
 from sqlalchemy.dialects.postgresql import ARRAY
 
-from ratchet.ledger.records import record_erasures
 from ratchet.ledger.requests import among
 from ratchet.operate.deletion.record_keys import TextRows, Versioned, version_columns
 from ratchet.operate.deletion.record_search import Location
@@ -32,6 +31,15 @@ class Version(NamedTuple):
     """The stored row has the values of the erasure's conditions."""
     is_stored: bool
     is_recomputed: bool
+
+
+class Masked(NamedTuple):
+    """By how much `mask` has lowered the fingerprint of a delta."""
+
+    txid: int
+    sink_table: str
+    revision: int
+    difference: int
 
 
 def read(
@@ -89,21 +97,28 @@ def needed_deletions(versions: Sequence[Version], is_erased: Callable[[Location]
             yield version.at
 
 
-def deleted_rows(versions: Sequence[Version], is_erased: Callable[[Location], bool]) -> Iterator[Location]:
-    """Yield the erased rows that an erased deletion hides."""
+def deleted_rows(
+    versions: Sequence[Version], is_erased: Callable[[Location], bool], *, knows_deletions: bool
+) -> Iterator[Location]:
+    """Yield the erased rows that an erased deletion hides, or may hide.
+
+    A delta lacks a deletion that its own transaction has superseded, so any stored version may follow an unknown one.
+    """
     is_hidden = False
-    for version in (each for each in versions if is_erased(each.at)):
-        is_hidden |= version.is_deletion
-        if is_hidden and version.is_stored and not version.is_deletion:
-            yield version.at
+    for version in versions:
+        if is_erased(version.at):
+            is_hidden |= version.is_deletion
+            if is_hidden and version.is_stored and not version.is_deletion:
+                yield version.at
+        is_hidden |= version.is_stored and not knows_deletions
 
 
-def mask(conn: Connection, pipeline: str, sink: Upsert, locations: Collection[Location]) -> None:
+def mask(conn: Connection, pipeline: str, sink: Upsert, locations: Collection[Location]) -> list[Masked]:
     """Turn the hidden rows of erased records into deletions, so that no order of their replays can show them again.
 
-    The table does not change. The caller holds the rows lock, and has recorded the erasure.
+    The table does not change. The caller holds the rows lock, and records the result with the erasure.
     """
-    deltas, table = sink.delta, sink.target
+    deltas, table, result = sink.delta, sink.target, list[Masked]()
     is_same_record = sa.tuple_(*table.c[LOCATION]) == sa.tuple_(*deltas.c[LOCATION])
     is_hidden = [~sa.exists().where(same, is_same_record) for same in same_keys(table, deltas, sink.key_names)]
     for txid, of_txid in groupby(sorted(locations), key=lambda at: at.txid):
@@ -114,4 +129,5 @@ def mask(conn: Connection, pipeline: str, sink: Upsert, locations: Collection[Lo
             is_erased = deltas.c._partition == partition, among(deltas.c._offset, [at.offset for at in records])
             sink.blank(conn, deltas.c._txid == txid, *is_erased, *is_hidden)
         difference = before - sink.current_fingerprint(conn, committed)
-        record_erasures.record_masked(conn, pipeline, txid, ".".join(sink.table), committed.revision, difference)
+        result.append(Masked(txid, ".".join(sink.table), committed.revision, difference))
+    return result

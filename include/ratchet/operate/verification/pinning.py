@@ -15,6 +15,7 @@ from ratchet.destinations.port import Mark, Outside, Undecided
 from ratchet.destinations.reader import Reader
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.delivery import undelivered_totals
@@ -108,5 +109,10 @@ def _sink_rows(
     # A revision has replaced deltas, and the skips in effect are known only for the newest state.
     if any(undelivered.values()) or destination.skips or min(undelivered) <= line.compacted:
         return None
-    state = sink.state_at(min(undelivered) - 1).compile(conn, compile_kwargs={"literal_binds": True})
+    # An erasure has hidden superseded rows, which the destination may still show.
+    name, last = destination.pipeline, min(undelivered) - 1
+    outdated = record_erasures.outdated(conn, name, 1, last)
+    if any(txid in outdated for txid, *_ in record_erasures.masked(conn, name, ".".join(sink.table), 1, last)):
+        return None
+    state = sink.state_at(last).compile(conn, compile_kwargs={"literal_binds": True})
     return sql.SQL("({}) state").format(sql.SQL(cast(LiteralString, str(state))))
