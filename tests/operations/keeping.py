@@ -254,6 +254,7 @@ class KeepingOperator(Operator):
         assert not passed, f"compaction or pruning has passed the kept transactions {passed}"
 
     def _observe_erasures(self) -> None:
+        known = len(self.kept.erased)
         for row in self.query(ERASURES):
             txid, position = row["txid"], (row["partition"], row["offset"])
             if position not in self.kept.erased:
@@ -265,6 +266,8 @@ class KeepingOperator(Operator):
             if not (row["is_pending"] or row["is_complete"] or txid in self.kept.unreplayable):
                 assert not self._is_available(txid), f"the erasure gave up the replay of transaction {txid}"
                 self.kept.unreplayable.add(txid)
+        if len(self.kept.erased) > known:
+            self.oracle.keep_hidden()
 
     def compare(self) -> None:
         super().compare()

@@ -9,7 +9,7 @@ from tests.proof.timestamps import DAYS, day_of, spans_day
 
 from .oracle import Decoded, Kept, Oracle
 from .period_oracle import ClosingOracle
-from .records import Position, Row, is_deletion, record
+from .records import Position, Row, record
 
 OFF, EXPIRED, YEAR, FOREVER = "off", "a microsecond", "a year", "forever"
 RETENTIONS = {OFF: None, EXPIRED: timedelta(microseconds=1), YEAR: timedelta(days=365), FOREVER: "forever"}
@@ -102,18 +102,16 @@ class KeepingOracle(Oracle):
 
         return {at: txid for at, txid in self.kept_positions().items() if is_match(at)}
 
-    def keep_deleted(self) -> None:
-        """Note the erased rows that an erased deletion hides, which no order of the replays may show again."""
+    def keep_hidden(self) -> None:
+        """Note the superseded rows that pending replays will erase, which no order of the replays may show again."""
         for sink in (each for each in self.written_sinks().values() if each.kind.startswith("Upsert")):
-            erased, keys = [row for row in sink.inputs if row[1:3] in self.kept.erased], set()
-            for row in sorted(erased, key=lambda row: (sink.kind != "Upsert" and row.amount, row), reverse=True):
-                keys |= {row.customer} if is_deletion(row) else set()
-                sink.deleted |= {row} if row.customer in keys else set()
+            rows = sorted(sink.inputs, key=lambda row: (sink.kind != "Upsert" and row.amount, row))
+            superseded = set(rows).difference({row.customer: row for row in rows}.values())
+            sink.deleted |= {row for row in superseded if self.kept.erased.get(row[1:3]) in self.unreplayed()}
 
     def erase(self, txid: int, position: Position) -> None:
         self.kept.erased[position] = txid
         self.kept.outdated.add(txid)
-        self.keep_deleted()
         self.kept.fenced |= {(txid, revision) for revision, at in self.db.processed if at in self.db.plans[txid]}
 
     def holders(self) -> list[str]:

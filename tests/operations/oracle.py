@@ -55,7 +55,7 @@ class Sink:
     removed: set[Row] = field(default_factory=set)
     """Erased and expired rows."""
     deleted: set[Row] = field(default_factory=set)
-    """Rows that stay hidden, although an erasure removes their deletion."""
+    """Rows that stay hidden, although an erasure removes the rows that superseded them."""
     parent: str | None = None
     recomputed: set[object] = field(default_factory=set)
     """The keys of totals that a migration has changed, which the next commit delivers."""

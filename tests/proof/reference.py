@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from datetime import timedelta
 from functools import cache
 from typing import Any, cast
@@ -114,6 +114,11 @@ class Fold:
     def expire(self, sink: str, until: int) -> None:
         """The rows of all transactions up to this one are gone."""
         self._deltas[sink] = {txid: rows for txid, rows in self._deltas[sink].items() if txid > until}
+
+    def hide(self, sink: str, positions: Container[tuple[int, int]]) -> None:
+        """Turn an Upsert's rows of these records into deletions."""
+        for row in self._of(sink):
+            row["_deleted"] |= (row["_partition"], row["_offset"]) in positions
 
     def contents(self, sinks: Iterable[DeclaredSink]) -> dict[str, list[tuple]]:
         """Every row that readers must see, by sink, sorted; of dead letters (topic, partition, offset, txid, error).

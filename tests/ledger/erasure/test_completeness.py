@@ -248,6 +248,23 @@ def test_row_stays_deleted_if_its_key_was_reused(open_box, request, options, can
     assert not box.pending() and not box.tables_with(ALICE) and box.verify() == []
 
 
+@slow
+@pytest.mark.parametrize(
+    "options",
+    [{"transform": f"{__name__}:cancelling", "value": Json(f"{FIELDS}, region string not null")}, {}],
+    ids=["required field", "no transform"],
+)
+def test_row_stays_deleted_if_the_code_has_changed(open_box, options):
+    box = open_box(spec_of(LATEST, transform=f"{__name__}:cancelling"))
+    box.commit([order(1, ALICE, 1), order(2, BOB, 20)])
+    box.commit([order(1, ALICE, 9), order(1, ALICE, 10)])
+    box.deploy(spec_of(LATEST, **options))
+    box.erase_records(customer=ALICE)
+    cancel(box)
+    box.commit()
+    assert box.query("select amount from latest") == [{"amount": 20}] and box.pending() and box.verify() == []
+
+
 @pytest.fixture
 def without_transform(monkeypatch):
     monkeypatch.setattr(record_keys, "spark_reason", lambda _: "it takes a DataFrame")
@@ -263,7 +280,7 @@ def test_unknown_deletion_of_another_row_is_reported(open_box, without_transform
 
 
 @slow
-def test_commits_continue_while_rows_are_masked(open_box, monkeypatch, without_transform):
+def test_commits_continue_while_rows_are_masked(open_box, monkeypatch):
     box, blank = open_box(spec_of(LATEST)), Upsert.blank
     box.commit([order(1, ALICE, 1)])
     box.commit([order(1, ALICE, 2)])
@@ -281,7 +298,7 @@ def test_commits_continue_while_rows_are_masked(open_box, monkeypatch, without_t
 
 
 @slow
-def test_masked_row_is_no_fault_of_a_lagging_destination(open_box, monkeypatch, without_transform):
+def test_masked_row_is_no_fault_of_a_lagging_destination(open_box, monkeypatch):
     monkeypatch.setattr(pinning, "WAIT_SECONDS", 0)
     box, _ = delivering(open_box, copied(LATEST))
     box.commit([order(1, ALICE, 1)])

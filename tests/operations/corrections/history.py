@@ -37,7 +37,7 @@ class History:
     deleted: defaultdict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
     """The records that a deletion hid when an erasure began, by sink."""
     superseded: defaultdict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
-    """The hidden records of erasures that could not run the transform. They count as deletions until their replay."""
+    """The records that were hidden when they were erased. They count as deletions until their replay."""
     accepted_losses: set[tuple[int, Code]] = field(default_factory=set)
     partly_filled: set[str] = field(default_factory=set)
     """The sinks that the operator has accepted as wrong."""

@@ -190,7 +190,7 @@ class Operator(Deployment):
         history.erased |= erased
         for sink, gap in self.now.gaps.items():
             history.deleted[sink] |= assertions.deleted_records(history, sink, gap, only_received=True)
-            if erased and not endpoints and kind_of(sink) in (UPSERT, ORDERED):
+            if erased and kind_of(sink) in (UPSERT, ORDERED):
                 hidden = filter(history.is_loaded, history.erased - {row.offset for row in self.now.rows[sink]})
                 history.superseded[sink] |= {offset for offset in hidden if history.txids[offset] in result.replays}
         return result, erased

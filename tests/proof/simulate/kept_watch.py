@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from ratchet import Upsert
+from tests.proof.reference import shown
 from tests.proof.simulate.keeping import KEEP_RECORDS, Position, customer_of
 from tests.proof.simulate.seen import Kept, Seen
 from tests.proof.witness.chunks import CHUNKS, ERASURES, positions_in
@@ -79,6 +81,13 @@ def _shown(seen: Seen, txid: int) -> set[Position]:
     """Return the records that were erased after a transaction's last load or replay."""
     newest = max(key for key in seen.kept.omitted if key[0] == txid and seen.transactions[key].releases is None)
     return {at for at, row in seen.kept.erased.items() if row.txid == txid} - seen.kept.omitted[newest]
+
+
+def absent_erased_records(before: Seen, seen: Seen, sink: Upsert) -> set[Position]:
+    """Return the erased records that neither snapshot shows. An erasure may have prevented their return."""
+    partition, offset = map(shown(sink).index, ("_partition", "_offset"))
+    rows = [row for each in (before, seen) for row in each.contents.get(sink.name, ())]
+    return seen.kept.erased.keys() - {(row[partition], row[offset]) for row in rows}
 
 
 def events(before: Seen, seen: Seen) -> Counter[str]:

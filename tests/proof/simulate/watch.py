@@ -9,7 +9,7 @@ import psycopg
 from psycopg import sql
 from psycopg.rows import namedtuple_row
 
-from ratchet import Append
+from ratchet import Append, Upsert
 from ratchet.ledger.states import State
 from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.pipeline import DEAD_LETTERS
@@ -313,6 +313,8 @@ class Watch:
                 fold.release(spec, txid, make, releases)
         for sink, until in seen.expired.items():
             fold.expire(sink, until)
+        for sink in (each for each in self._sinks.values() if isinstance(each, Upsert)):
+            fold.hide(sink.name, kept_watch.absent_erased_records(self.last, seen, sink))
         return fold.contents(self._sinks.values())
 
     def _is_passed(self, seen: Seen, row: tuple) -> None:

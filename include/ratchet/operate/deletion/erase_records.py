@@ -229,7 +229,7 @@ def _rewrite(
         _remove(conn, name, txid, positions)
     for each in findings:
         if isinstance(each.sink, Upsert):
-            masked += key_versions.mask(conn, name, each.sink, each.deleted)
+            masked += key_versions.mask(conn, name, each.sink, each.superseded)
     return masked
 
 

@@ -97,20 +97,14 @@ def needed_deletions(versions: Sequence[Version], is_erased: Callable[[Location]
             yield version.at
 
 
-def deleted_rows(
-    versions: Sequence[Version], is_erased: Callable[[Location], bool], *, knows_deletions: bool
-) -> Iterator[Location]:
-    """Yield the erased rows that an erased deletion hides, or may hide.
+def superseded_rows(versions: Sequence[Version], is_erased: Callable[[Location], bool]) -> list[Location]:
+    """Return the erased rows that another version hides.
 
-    A delta lacks a deletion that its own transaction has superseded, so any stored version may follow an unknown one.
+    Any of them may have been deleted: a delta lacks a deletion that its own transaction has superseded, and the
+    current code may be unable to recompute it.
     """
-    is_hidden = False
-    for version in versions:
-        if is_erased(version.at):
-            is_hidden |= version.is_deletion
-            if is_hidden and version.is_stored and not version.is_deletion:
-                yield version.at
-        is_hidden |= version.is_stored and not knows_deletions
+    stored = [each for each in versions if each.is_stored]
+    return [each.at for each in stored[1:] if is_erased(each.at) and not each.is_deletion]
 
 
 def mask(conn: Connection, pipeline: str, sink: Upsert, locations: Collection[Location]) -> list[Masked]:

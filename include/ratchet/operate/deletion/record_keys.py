@@ -103,9 +103,7 @@ def _transform(branch: Pipeline, search: Search, rows: pa.Table) -> Mapping[str,
     with suppress(RatchetError), redirect_stdout(StringIO()):
         if not spark_reason(branch):
             return TableTransform(branch, search.endpoints)(rows)
-    outputs = {sink.name: rows for sink in branch.sinks}
-    search.untransformed.update(outputs)
-    return outputs
+    return {sink.name: rows for sink in branch.sinks}
 
 
 def _versions(sink: Versioned, rows: pa.Table, txid: int) -> pa.Table | None:

@@ -116,8 +116,6 @@ class Search:
         self.matches = set[Location]()
         self.searched = Txids()
         self.skipped_topics = set[str]()
-        self.untransformed = set[str]()
-        """The sinks whose transform could not be run on the matches, so that its deletions are unknown."""
         self.mixed, self.undecodable, self.mentions, self.needed_deletions = Sample(), Sample(), Sample(), Sample()
         self.other_case, self.before, self.unmapped, self.replaced = Sample(), Sample(), Sample(), Sample()
         self._keys = dict[Location, _Key]()

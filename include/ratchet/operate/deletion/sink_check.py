@@ -61,8 +61,8 @@ class Findings:
     """A version of each key that has both matching and other records."""
     reverted: int = 0
     """The number of keys that will show another version in place of an erased one."""
-    deleted: set[Location] = field(default_factory=set[Location])
-    """The erased rows that erased deletions hide, or may hide."""
+    superseded: set[Location] = field(default_factory=set[Location])
+    """The erased rows that another version hides."""
     renamed: Sequence[Findings] = ()
     """The rows that have the values in columns that the transform has added."""
 
@@ -184,8 +184,7 @@ class SinkCheck:
         return [Row(txid, (hashed,), tuple(key)) for txid, hashed, *key in rows if txid not in ignored]
 
     def _check_key(self, result: Findings, key: Key, versions: Sequence[Version], ignored: Txids) -> None:
-        knows_deletions = result.sink.name not in self._search.untransformed
-        result.deleted.update(key_versions.deleted_rows(versions, self._is_erased, knows_deletions=knows_deletions))
+        result.superseded.update(key_versions.superseded_rows(versions, self._is_erased))
         staying = [each for each in versions if not self._is_erased(each.at)]
         winner = next((each for each in staying if each.is_stored or each.at.txid in self._coverage.replayed), None)
         own, others = list[Version](), list[Version]()
