@@ -130,7 +130,7 @@ class Actor:
 
     def _lose(self, connection: psycopg.Connection) -> None:
         # Once: whoever goes on after it has another connection.
-        self._end, self.lost_at = None, self.at
+        self._end, self.lost_at, self.is_impatient = None, self.at, False
         self._drop(connection)
         raise psycopg.OperationalError("the schedule has cut the connection")
 
