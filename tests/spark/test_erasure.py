@@ -2,16 +2,20 @@
 
 import json
 import os
+import random
 from contextlib import nullcontext
 
 import psycopg
 import pytest
+from pyspark.sql import functions
 from typer.testing import CliRunner
 
-from ratchet import Append, Json, Pipeline, Sql, Topic
+from ratchet import Accumulate, Append, Json, Pipeline, Sql, Topic, Upsert
 from ratchet.cli import app
 from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.preview_ranges import records_at, without_erased
+from ratchet.operate.replays import replay
+from ratchet.operate.verify import verify
 from ratchet.protocol.commit import commit
 from ratchet.source.kafka import Kafka
 from ratchet.spark.preview import preview
@@ -44,6 +48,55 @@ def test_erased_records_stay_out(rig, transform):
     assert [row["_offset"] for row in preview(spec, work, rig.servers, rig.spark).sinks[SINK]] == [0, 2]
     erase_records(rig.ledger, spec, {"customer": "1"}, "a request", "test")
     assert run("empty replay") == []
+
+
+def cancelling(records):
+    return {"latest": records.withColumn("_deleted", functions.col("amount") == 9)}
+
+
+@pytest.mark.all
+def test_no_superseded_row_returns_between_the_replays(rig):
+    topic, dice, columns = rig.topic(2), random.Random(5), "customer int, version int, amount int"
+    spec = Pipeline(
+        name="shop",
+        source=Topic(topic, value=Json(f"id string, {columns}")),
+        transform=f"{__name__}:cancelling",
+        sinks=[
+            Upsert("latest", key="id string", columns=columns, order="version"),
+            Accumulate("totals", of="latest", key="customer int", sum="amount int"),
+        ],
+        keep_records="forever",
+    )
+
+    def run(name):
+        for work in rig.begin(spec, name):
+            rig.check(spec, work, rig.run(spec, work))
+        commit(rig.ledger, spec, rig.claim)
+        with psycopg.connect(rig.ledger.url) as conn:
+            totals = set(conn.execute("select customer, sum(amount) from latest group by 1"))
+            assert set(conn.execute("select customer, amount_sum from totals")) == totals
+            return set(conn.execute("select id, customer, version from latest"))
+
+    def record(version):
+        key, amount = dice.randrange(300), "bad" if dice.random() < 0.01 else dice.randrange(5, 12)
+        return {"id": None if key == 7 else f"ü'{key}", "customer": key % 10, "version": version, "amount": amount}
+
+    records = [record(version) for version in dice.sample(range(3000), 3000)]
+    for start in range(0, 3000, 1000):
+        for partition in (0, 1):
+            part = records[start + partition : start + 1000 : 2]
+            rig.send(topic, *(json.dumps(each).encode() for each in part), partition=partition)
+        loaded = run(f"load {start}")
+    last = {each["id"]: each for each in sorted(records, key=lambda each: each["version"]) if each["amount"] != "bad"}
+    assert loaded == {(key, each["customer"], each["version"]) for key, each in last.items() if each["amount"] != 9}
+    others = {row for row in loaded if row[1] != 7}
+
+    erase_records(rig.ledger, spec, {"customer": "7"}, "a request", "test")
+    replay.cancel_range(rig.ledger, spec, 1, 1, "a request", "test")
+    assert others <= run("replay 2") <= loaded and others <= run("replay 3") <= loaded
+    assert not any(check.faults for check in verify(rig.ledger, spec))
+    erase_records(rig.ledger, spec, {"customer": "7"}, "a request", "test")
+    assert run("replay 1") == others
 
 
 @pytest.mark.all

@@ -4,13 +4,32 @@ from itertools import count
 
 import pytest
 
-from ratchet import Accumulate, Append, Json, Pipeline, Topic
+from ratchet import Accumulate, Append, Json, Pipeline, Topic, Upsert
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.deletion.erase_records import erase_records
+from ratchet.operate.replays import replay
+from ratchet.testing import Sandbox
+from tests.ledger.test_roles import roles  # noqa: F401
+
+from .releases import FORMAT_4, FORMAT_5, extract, python
+from .test_sink_gaps import OLD_DEPLOYMENT
+
+OLD_UPSERT = """
+import sys
+from ratchet import Json, Pipeline, Topic, Upsert
+from ratchet.ledger.connection import Ledger
+from ratchet.operate.migrate import migrate
 from ratchet.testing import Sandbox
 
-from .releases import FORMAT_4, extract, python
-from .test_sink_gaps import OLD_DEPLOYMENT
+sink = Upsert("latest", key="id int", columns="version int", order="version")
+source = Topic("shop", value=Json("id int, version int"))
+box = Sandbox(Pipeline(name="shop", source=source, sinks=[sink], keep_records="forever"))
+box.url, box._ledger = sys.argv[1], Ledger(sys.argv[1])
+box.deploy(box._declared)
+migrate(box.url, [box.spec], *sys.argv[2:])
+box.commit([{"id": 1, "version": 1}, {"id": 2, "version": 1}])
+box.commit([{"id": 1, "version": 2}])
+"""
 
 
 @pytest.mark.all
@@ -38,3 +57,22 @@ def test_replay_and_erase_after_an_upgrade(ledger_url, tmp_path, monkeypatch):
         erase_records(ledger, box.spec, {"id": "8"}, "a request", "ann")
         box.commit()
         assert (ids("plain"), ids("totals"), box.verify()) == ([1, 2, 3, 7], [], [])
+
+
+@pytest.mark.all
+def test_pipeline_role_hides_a_superseded_row_from_before_the_upgrade(roles, tmp_path):  # noqa: F811
+    owner = roles.url(roles.owner)
+    python(extract(FORMAT_5, tmp_path, "include/ratchet"), "-c", OLD_UPSERT, owner, roles.pipeline, roles.reader)
+    sink = Upsert("latest", key="id int", columns="version int", order="version")
+    source = Topic("shop", value=Json("id int, version int"))
+    box = Sandbox(Pipeline(name="shop", source=source, sinks=[sink], keep_records="forever"))
+    box.url, box._runs = owner, count(100)
+    with Ledger(owner) as box._ledger:
+        box.deploy(box._declared)
+    box.url = roles.url(roles.pipeline)
+    box._append([{"id": 1, "version": 1}, {"id": 2, "version": 1}, {"id": 1, "version": 2}])
+    with Ledger(box.url) as box._ledger:
+        erase_records(box._ledger, box.spec, {"id": "1"}, "a request", "ann")
+        replay.cancel_range(box._ledger, box.spec, 1, 1, "a request", "ann")
+        box.commit()
+        assert box.query("select id from latest") == [{"id": 2}] and box.verify() == []
