@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import datetime
+from threading import Event
 from typing import Any
 
 import httpx
@@ -102,6 +104,26 @@ class Runs:
             yield
         finally:
             self.rest()
+
+    @contextmanager
+    def hastened(self, dag_id: str = MAINTENANCE) -> Iterator[None]:
+        """Trigger an unpaused DAG whenever it is idle during the block, instead of waiting for its next minute."""
+        ended = Event()
+
+        def trigger() -> None:
+            while not ended.wait(3):
+                if not self.active(dag_id):
+                    self._ok(self._http.post(f"/dags/{dag_id}/dagRuns", json={"logical_date": None}))
+                    # Leave the processors to the work that this run starts.
+                    ended.wait(7)
+
+        with ThreadPoolExecutor(1) as pool:
+            triggering = pool.submit(trigger)
+            try:
+                yield
+            finally:
+                ended.set()
+        triggering.result()
 
     def rest(self) -> None:
         """Pause the maintenance DAG when it has nothing to do."""

@@ -20,7 +20,8 @@ def failure_note(pipeline, **conf):
 
 def wait_for_retry(pipeline):
     pipeline.pause(False, "maintenance")
-    until("automatic runs have loaded all records", lambda: len(pipeline.values()) == len(pipeline.history), 400)
+    with pipeline.hastened():
+        until("automatic runs have loaded all records", lambda: len(pipeline.values()) == len(pipeline.history), 400)
     until("the runs have ended", lambda: not pipeline.active(), 180)
 
 

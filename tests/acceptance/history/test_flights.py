@@ -12,6 +12,8 @@ import pytest
 from tests.acceptance.test_recovery import kill
 from tests.until import until
 
+from .project import MAINTENANCE
+
 pytestmark = [pytest.mark.all, pytest.mark.timeout(3600)]
 
 ZONE = ZoneInfo("America/New_York")
@@ -119,14 +121,16 @@ def test_year_of_flights(project, registry):
         check(flights, frame, factor)
 
     deploy(flights, 1609, latest=True)
-    flights.ratchet("replay flights --stale --reason 'fill latest' --wait")
+    with flights.hastened(MAINTENANCE):
+        flights.ratchet("replay flights --stale --reason 'fill latest' --wait")
     check(flights, frame, 1609, latest=True)
 
     flights.ratchet(f"erase flights kept_records tailnum={AIRCRAFT} --reason 'a request' --yes")
     assert (frame["tailnum"][frame["month"] == 3] == AIRCRAFT).any()
     frame = frame[frame["tailnum"] != AIRCRAFT]
     delivered = "select sum(n) from carriers_copy"
-    until("it is erased", lambda: flights.query(delivered) == [(len(frame),)] and not flights.active(), 900)
+    with flights.hastened(MAINTENANCE):
+        until("it is erased", lambda: flights.query(delivered) == [(len(frame),)] and not flights.active(), 900)
     check(flights, frame, 1609, latest=True)
     deploy(flights, 1610, latest=True)
     flights.correct(*MARCH)

@@ -10,6 +10,8 @@ from ratchet.dev.stack import CHECKOUT
 from tests.acceptance.followed import BLOCK
 from tests.ledger.guides.example import Block
 
+from .project import MAINTENANCE
+
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
 
 
@@ -42,10 +44,12 @@ def test_guide(project):
     assert totals() == corrected
 
     fees.deploy(fees=spec.replace("cents * 2 div 100", blocks("sql")[-1].strip()))
-    fees.ratchet(replay)
+    with fees.hastened(MAINTENANCE):
+        fees.ratchet(replay)
     assert totals() == dated
 
     fees.deploy(fees=spec)
-    fees.ratchet(replay)
+    with fees.hastened(MAINTENANCE):
+        fees.ratchet(replay)
     assert totals() == reverted
     assert "2026-02-27" in fees.ratchet(status)
