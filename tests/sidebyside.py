@@ -20,7 +20,7 @@ from .until import DEADLINE_FACTOR
 FAULTS, ACCEPTANCE, SPARK = "tests/proof/faults", "tests/acceptance", "tests/spark"
 SHARED_SERVERS = (
     FAULTS,
-    *(f"{ACCEPTANCE}/{name}" for name in ("backfill", "everyday", "history")),
+    *(f"{ACCEPTANCE}/{name}" for name in ("backfill", "history")),
     ACCEPTANCE,
     SPARK,
     "tests/page",
@@ -29,7 +29,9 @@ SHARED_SERVERS = (
     *(f"tests/platforms/{name}" for name in ("aws", "clusters", "kafka_logins", "stores")),
 )
 """Packages whose modules share an expensive set-up, and therefore one process. The first match applies."""
-OWN_SERVERS = tuple(f"{ACCEPTANCE}/test_{name}.py" for name in ("bad_rows", "guide", "server", "tutorial"))
+OWN_SERVERS = tuple(
+    f"{ACCEPTANCE}/test_{name}.py" for name in ("db_clean", "guide", "lake_upkeep", "server", "tutorial")
+)
 """Modules of those packages that do not use the shared servers."""
 SHARES = {ACCEPTANCE: 2, SPARK: 3}
 """Packages that are too long for one part, and how many parts share them. Each starts the servers again."""

@@ -13,30 +13,22 @@ from psycopg import sql
 
 from tests.until import until
 
-from .conftest import stack_of
 from .line import Line
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(900)]
 
-SPECS = "tests.acceptance.bad_rows"
 LIMIT = 4_000_000
 
 
-@pytest.fixture(scope="module")
-def servers(scratch):
-    with stack_of(scratch / "bad-rows", pipelines=SPECS) as servers:
-        yield servers
+@pytest.fixture
+def stack(whole):
+    return whole[0]
 
 
 @pytest.fixture
-def stack(servers):
-    return servers[0]
-
-
-@pytest.fixture
-def line(servers, name):
-    stack, holds = servers
-    with Line(name, stack.ledger_url, stack.kafka, stack.airflow_url, holds, SPECS) as line:
+def line(whole, name):
+    stack, holds = whole
+    with Line(name, stack.ledger_url, stack.kafka, stack.airflow_url, holds) as line:
         line.reset()
         yield line
 

@@ -1,10 +1,14 @@
+import json
 import os
+from pathlib import Path
 
 import pytest
 
 from ratchet import Arrivals
-from ratchet.dev.stack import Stack
+from ratchet.dev.stack import CHECKOUT, Stack
 from ratchet.operate.migrate import migrate
+from ratchet.spec.periods import PERIODS_DAG
+from tests.acceptance.conftest import BUNDLES
 from tests.acceptance.runs import LESS_POLLING
 from tests.acceptance.transforms import HOLDS
 from tests.until import until
@@ -21,7 +25,16 @@ def holds(scratch):
 
 @pytest.fixture(scope="package")
 def servers(scratch, holds):
-    env = {"RATCHET_PIPELINES": PIPELINES, HOLDS: str(holds), "AIRFLOW__CORE__DAGS_ARE_PAUSED_AT_CREATION": "True"}
+    """All servers. Airflow has the specs in `pipelines/` and the DAG files in `everyday/dags/`."""
+    folders = {"dags-folder": CHECKOUT / "dags", "everyday": Path(__file__).parent / "everyday/dags"}
+    local = "airflow.dag_processing.bundles.local.LocalDagBundle"
+    bundles = [{"name": name, "classpath": local, "kwargs": {"path": str(at)}} for name, at in folders.items()]
+    env = {
+        "RATCHET_PIPELINES": PIPELINES,
+        HOLDS: str(holds),
+        BUNDLES: json.dumps(bundles),
+        "AIRFLOW__CORE__DAGS_ARE_PAUSED_AT_CREATION": "True",
+    }
     with Stack(scratch / "backfill", env=env | LESS_POLLING) as stack:
         yield stack
 
@@ -42,6 +55,9 @@ def deployed(servers, holds, scratch):
     arguments = servers.ledger_url, servers.kafka["bootstrap.servers"]
     python(release, "-m", f"{__package__}.old_release", *arguments, **{HOLDS: os.fspath(holds)})
     migrate(servers.ledger_url, [each.spec for each in pipelines.values()])
+    # This DAG is created unpaused, and only the examples with periods need it.
+    pipelines["daily"].find_dag(PERIODS_DAG)
+    pipelines["daily"].pause(True, PERIODS_DAG)
 
     def start(name):
         pipeline = pipelines[name]

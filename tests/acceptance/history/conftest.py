@@ -21,8 +21,9 @@ def registry(scratch):
 def project(scratch, registry):
     """Return a function that gives a pipeline of the project, by name."""
     home = scratch / "history-project"
-    (home / "dags" / "ratchet_pipelines").mkdir(parents=True)
-    (home / "dags" / "ratchet_pipelines" / "__init__.py").touch()
+    for package in ("ratchet_pipelines", "ratchet_jobs"):
+        (home / "dags" / package).mkdir(parents=True)
+        (home / "dags" / package / "__init__.py").touch()
     (home / "dags" / "ratchet_dags.py").write_text(DAG_FILE)
     env = {
         "AIRFLOW_CONN_SCHEMAS": json.dumps({"conn_type": "http", "host": registry.endpoint.url}),
@@ -32,4 +33,4 @@ def project(scratch, registry):
     }
     with Stack(scratch / "history-stack", env=env | BUSY_MACHINE) as stack:
         migrate(stack.ledger_url, [])
-        yield lambda name: Project(name, home, stack, registry.endpoint.url)
+        yield lambda name, kind=Project: kind(name, home, stack, registry.endpoint.url)

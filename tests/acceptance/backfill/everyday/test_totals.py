@@ -5,7 +5,7 @@ import pytest
 
 from ratchet.operate.migrate import migrate
 
-from .pipelines import refunds
+from ..pipelines import refunds
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1200)]
 

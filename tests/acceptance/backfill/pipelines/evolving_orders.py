@@ -12,7 +12,7 @@ COLUMNS = f"id bigint not null, customer string, {AMOUNTS}, coupon string"
 EVOLVED = ORIGINAL.model_copy(
     update={
         "source": ORIGINAL.source.model_copy(update={"value": Json(COLUMNS, document="raw")}),
-        "transform": "tests.acceptance.everyday.discounts:add_discounts",
+        "transform": "tests.acceptance.backfill.everyday.discounts:add_discounts",
         "lookups": ["ratchet_ledger"],
         "sinks": [
             Append("evolving_orders", columns=f"{COLUMNS}, discount int, raw json"),

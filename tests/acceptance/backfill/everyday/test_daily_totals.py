@@ -8,7 +8,7 @@ from ratchet.operate.replays import release
 from ratchet.spec.periods import PERIODS_DAG
 from tests.until import until
 
-from .pipelines.daily_totals import LATENESS_FILE
+from ..pipelines.daily_totals import LATENESS_FILE
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
 

@@ -10,7 +10,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
 from ratchet.operate.snapshot.status import status
 
-from .pipelines.evolving_orders import EVOLVED, MARKER
+from ..pipelines.evolving_orders import EVOLVED, MARKER
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1200)]
 NAME, CUSTOMERS = "evolving_orders", ("Ana", "Zoë", "李雷")

@@ -15,7 +15,7 @@ from tests.acceptance.runs import MAINTENANCE
 from tests.acceptance.test_recovery import kill
 from tests.until import until
 
-PIPELINES = f"{__package__}.pipelines"
+from ..deployment import PIPELINES
 
 
 class Job(Line):

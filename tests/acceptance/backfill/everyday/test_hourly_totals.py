@@ -13,7 +13,7 @@ from ratchet.operate.replays import release
 from ratchet.spec.periods import PERIODS_DAG
 from tests.until import until
 
-from .pipelines.hourly_totals import MARKER
+from ..pipelines.hourly_totals import MARKER
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
 
@@ -37,12 +37,13 @@ def check_totals(job, records):
 def wait_for_report(job, kind):
     """Wait for the downstream run that the newest event of this kind triggers, and return its result."""
     newest = "select id from ratchet.period_events where pipeline = %s and kind = %s order by id desc limit 1"
-    ((event_id,),) = until(f"the ledger has a {kind} event", lambda: job.query(newest, NAME, kind), 300)
-    reports = until(
-        f"the {kind} event triggers {REPORT}",
-        lambda: [each for each in job.returned(REPORT, "report") if each["event_id"] >= event_id],
-        300,
-    )
+    with job.hastened(PERIODS_DAG):
+        ((event_id,),) = until(f"the ledger has a {kind} event", lambda: job.query(newest, NAME, kind), 300)
+        reports = until(
+            f"the {kind} event triggers {REPORT}",
+            lambda: [each for each in job.returned(REPORT, "report") if each["event_id"] >= event_id],
+            300,
+        )
     return min(reports, key=lambda each: each["event_id"])
 
 
@@ -98,5 +99,6 @@ def test_closed_hours_change_only_by_announced_restatements(deploy, request):
     (job.stack.home / "airflow" / MARKER).touch()
     report = wait_for_report(job, "reopen")
     assert report["restated"] and report["closed_until"] is None
-    until("the reopening is confirmed", lambda: job.query(confirmed, NAME, report["event_id"]), 300)
+    with job.hastened(PERIODS_DAG):
+        until("the reopening is confirmed", lambda: job.query(confirmed, NAME, report["event_id"]), 300)
     migrate(job.stack.ledger_url, without_close)

@@ -15,15 +15,11 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import sync_playwright
 
-from ratchet.dev.stack import Stack
-from ratchet.dev.stack.airflow import BUSY_MACHINE
-from ratchet.operate.migrate import migrate
-from tests.acceptance.history.project import Project
 from tests.page.browsing import shot
 from tests.table_changes import POSITION, Changes, Layout, changes, parse_preview, read_tables
 from tests.until import until
 
-from .git_project import DAG_FILE
+from .project import MAINTENANCE, Project
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
 
@@ -120,35 +116,24 @@ class Baskets(Project):
         result.changes = changes(LAYOUTS, before, self.tables(), ZONE)
         runs = self.get("/dags/baskets/dagRuns", end_date_gte=since)["dag_runs"]
         result.notes = "\n".join(run["note"] or "" for run in runs)
-        result.events = [each["extra"] for each in self.get("/assets/events", timestamp_gte=since)["asset_events"]]
+        events = self.get("/assets/events", source_dag_id=self.name, timestamp_gte=since)["asset_events"]
+        result.events = [each["extra"] for each in events]
         print(result.notes, [(each["sink"], each.get("revised")) for each in result.events])
 
 
 @pytest.fixture
-def baskets(scratch):
-    home = scratch / "reports-project"
-    for package in ("ratchet_pipelines", "ratchet_jobs"):
-        (home / "dags" / package).mkdir(parents=True)
-        (home / "dags" / package / "__init__.py").touch()
-    (home / "dags/ratchet_dags.py").write_text(DAG_FILE)
-    env = {
-        "AIRFLOW__CORE__DAGS_FOLDER": str(home / "dags"),
-        "AIRFLOW__CORE__DAGS_ARE_PAUSED_AT_CREATION": "True",
-        "RATCHET_PIPELINES": "",
-    }
-    with Stack(scratch / "reports-stack", env=env | BUSY_MACHINE) as stack:
-        migrate(stack.ledger_url, [])
-        project = Baskets("baskets", home, stack)
-        first, *later = deliveries()
-        project.publish(first)
-        project.set_departments("GROCERY", "DELI", "PRODUCE")
-        project.set_revenue(ORIGINAL)
-        project.deploy(baskets=SPEC)
-        project.load("lines", len(first))
-        for records in later:
-            project.send(records)
-            assert project.ended(project.trigger(), 600) == "success"
-        yield project
+def baskets(project):
+    project = project("baskets", Baskets)
+    first, *later = deliveries()
+    project.publish(first)
+    project.set_departments("GROCERY", "DELI", "PRODUCE")
+    project.set_revenue(ORIGINAL)
+    project.deploy(baskets=SPEC)
+    project.load("lines", len(first))
+    for records in later:
+        project.send(records)
+        assert project.ended(project.trigger(), 600) == "success"
+    return project
 
 
 def test_preview_backfill_undo_and_erase(baskets):
@@ -184,7 +169,7 @@ def test_preview_backfill_undo_and_erase(baskets):
     command = "erase baskets kept_records customer=17 --reason request"
     text = baskets.ratchet(f"{command} --dry-run")
     assert baskets.tables() == loaded
-    with baskets.observed() as erasure:
+    with baskets.observed() as erasure, baskets.hastened(MAINTENANCE):
         baskets.ratchet(f"{command} --yes")
         until("the customer is gone", lambda: not baskets.query("select from lines where customer = 17"), 600)
     assert erasure.changes["lines"].rows > 3, "the new departments reach other customers' rows"

@@ -1,0 +1,1 @@
+"""The examples of everyday jobs, on the servers of the Backfill tests."""

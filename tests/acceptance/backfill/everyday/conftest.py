@@ -1,0 +1,25 @@
+from contextlib import ExitStack
+
+import pytest
+
+from ratchet.operate.migrate import migrate
+
+from .job import Job
+
+
+@pytest.fixture
+def deploy(servers, deployed, tmp_path):
+    """Return a function that migrates a pipeline and gives its `Job`. The DAG is paused again after the test.
+
+    `deployed` must run first, because it has an earlier release create the ledger.
+    """
+    with ExitStack() as cleanup:
+
+        def deploy(name):
+            job = cleanup.enter_context(Job(name, servers, tmp_path))
+            migrate(servers.ledger_url, [job.spec])
+            job.find_dag()
+            cleanup.callback(job.pause, True)
+            return job
+
+        yield deploy

@@ -1,1 +1,0 @@
-"""The examples of everyday jobs, through one real Airflow."""

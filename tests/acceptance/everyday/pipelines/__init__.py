@@ -1,1 +1,0 @@
-"""One module per example, named after its pipeline."""
