@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from uuid import uuid4
 
@@ -56,13 +57,17 @@ class Compacted:
         # It outlives the broker, and would say so.
         settings = {"acks": "all", "linger.ms": 0, "log_level": 0}
         self._producer = Producer({"bootstrap.servers": rig.kafka["bootstrap.servers"], **settings})
+        self._timestamp = 0
         self.last: dict[str, str] = {}
         """{key: its last value}, of those that are not deleted."""
 
     def put(self, key: str, value: str | None) -> None:
         """One record, in a segment of its own; without a value it is a tombstone."""
         said = None if value is None else b'{"v": "%s"}' % value.encode()
-        self._producer.produce(self.name, said, key=key.encode(), partition=sum(key.encode()) % self.partitions)
+        # Kafka starts a new segment only if the timestamp is more than segment.ms after the segment's first.
+        self._timestamp = max(time.time_ns() // 10**6, self._timestamp + 2)
+        partition = sum(key.encode()) % self.partitions
+        self._producer.produce(self.name, said, key=key.encode(), partition=partition, timestamp=self._timestamp)
         assert self._producer.flush(30) == 0
         self.last.pop(key, None)
         if value is not None:
