@@ -145,7 +145,8 @@ def test_a_killed_server_is_restarted_with_its_data_and_it_is_said(three, said, 
 
 
 @pytest.mark.all
-def test_peak_memory_is_told_by_server(three):
+def test_peak_memory_is_told_by_server(three, monkeypatch):
+    monkeypatch.setattr("ratchet.dev.stack.supervisor.MEASURE_EVERY", 1)
     peak = until("the memory of three servers is known", lambda: len(three.peak_memory()) == 3 and three.peak_memory())
     assert peak["connect"] > 100 * 2**20 and peak["kafka"] > 100 * 2**20 and peak["postgres"] > 2**20
 
