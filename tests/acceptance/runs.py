@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from datetime import datetime
-from threading import Event
 from typing import Any
 
 import httpx
 
+from tests.background import repeating
 from tests.until import DEADLINE_FACTOR, until
 
 MAINTENANCE = "maintenance"
@@ -105,25 +104,14 @@ class Runs:
         finally:
             self.rest()
 
-    @contextmanager
-    def hastened(self, dag_id: str = MAINTENANCE) -> Iterator[None]:
+    def triggering(self, dag_id: str = MAINTENANCE) -> AbstractContextManager[None]:
         """Trigger an unpaused DAG whenever it is idle during the block, instead of waiting for its next minute."""
-        ended = Event()
 
-        def trigger() -> None:
-            while not ended.wait(3):
-                if not self.active(dag_id):
-                    self._ok(self._http.post(f"/dags/{dag_id}/dagRuns", json={"logical_date": None}))
-                    # Leave the processors to the work that this run starts.
-                    ended.wait(7)
+        def trigger_if_idle() -> None:
+            if not self.active(dag_id):
+                self._ok(self._http.post(f"/dags/{dag_id}/dagRuns", json={"logical_date": None}))
 
-        with ThreadPoolExecutor(1) as pool:
-            triggering = pool.submit(trigger)
-            try:
-                yield
-            finally:
-                ended.set()
-        triggering.result()
+        return repeating(trigger_if_idle, 5)
 
     def rest(self) -> None:
         """Pause the maintenance DAG when it has nothing to do."""

@@ -86,7 +86,7 @@ def cleaned(scratch):
 
 def test_claims_of_deleted_runs_are_adopted(cleaned):
     warm = cleaned["warm"]
-    with warm.maintained(), warm.hastened():
+    with warm.maintained(), warm.triggering():
         until("both transactions are committed", lambda: warm.head() == 3 and not warm.active(), 240)
     warm.is_whole()
 

@@ -6,15 +6,14 @@
 import json
 import random
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing
 from datetime import UTC, date, datetime, time, timedelta
-from threading import Event
 from zoneinfo import ZoneInfo
 
 from kafka import KafkaProducer
 
 from tests.acceptance.line import Line
+from tests.background import repeating
 from tests.until import until
 
 PIPELINES = f"{__package__}.pipelines"
@@ -62,26 +61,18 @@ class Deployment(Line):
 
         until("all records are loaded", is_loaded, 300)
 
-    @contextmanager
     def live_traffic(self, seconds=10, records=3):
         """Keep producing current records, and trigger their runs unless `Arrivals` does."""
-        stopped = Event()
+        last = None
 
         def feed():
-            last = None
-            while not stopped.wait(seconds):
-                self.produce([datetime.now(UTC)] * records)
-                # On a slow machine, runs at a fixed rate would pile up and take all of the processors.
-                if self.spec.runs is None and (last is None or self.run(last)["end_date"]):
-                    last = self.trigger()
+            nonlocal last
+            self.produce([datetime.now(UTC)] * records)
+            # On a slow machine, runs at a fixed rate would pile up and take all of the processors.
+            if self.spec.runs is None and (last is None or self.run(last)["end_date"]):
+                last = self.trigger()
 
-        with ThreadPoolExecutor(1) as pool:
-            feeding = pool.submit(feed)
-            try:
-                yield
-            finally:
-                stopped.set()
-        feeding.result()
+        return repeating(feed, seconds)
 
     def query(self, statement, *parameters):
         return self._ledger.execute(statement, parameters).fetchall()

@@ -38,6 +38,6 @@ def test_backfill_fails_until_the_gap_is_accepted(deployed, servers):
     assert (run["state"], pipeline.values("first")) == ("success", [])
     assert "filled_first was left out" in run["note"]
     # The command reports the replay as incomplete, because transaction 1 stays stale.
-    with pipeline.hastened():
+    with pipeline.triggering():
         pipeline.command(*replay, "--wait", status=1, seconds=300, env={"RATCHET_KAFKA": json.dumps(servers.kafka)})
     assert pipeline.values("first") == [(n, n + 1) for n in range(5, 10)]

@@ -20,7 +20,7 @@ def failure_note(pipeline, **conf):
 
 def wait_for_retry(pipeline):
     pipeline.pause(False, "maintenance")
-    with pipeline.hastened():
+    with pipeline.triggering():
         until("automatic runs have loaded all records", lambda: len(pipeline.values()) == len(pipeline.history), 400)
     until("the runs have ended", lambda: not pipeline.active(), 180)
 

@@ -121,7 +121,7 @@ def test_year_of_flights(project, registry):
         check(flights, frame, factor)
 
     deploy(flights, 1609, latest=True)
-    with flights.hastened(MAINTENANCE):
+    with flights.triggering(MAINTENANCE):
         flights.ratchet("replay flights --stale --reason 'fill latest' --wait")
     check(flights, frame, 1609, latest=True)
 
@@ -129,7 +129,7 @@ def test_year_of_flights(project, registry):
     assert (frame["tailnum"][frame["month"] == 3] == AIRCRAFT).any()
     frame = frame[frame["tailnum"] != AIRCRAFT]
     delivered = "select sum(n) from carriers_copy"
-    with flights.hastened(MAINTENANCE):
+    with flights.triggering(MAINTENANCE):
         until("it is erased", lambda: flights.query(delivered) == [(len(frame),)] and not flights.active(), 900)
     check(flights, frame, 1609, latest=True)
     deploy(flights, 1610, latest=True)

@@ -44,12 +44,12 @@ def test_guide(project):
     assert totals() == corrected
 
     fees.deploy(fees=spec.replace("cents * 2 div 100", blocks("sql")[-1].strip()))
-    with fees.hastened(MAINTENANCE):
+    with fees.triggering(MAINTENANCE):
         fees.ratchet(replay)
     assert totals() == dated
 
     fees.deploy(fees=spec)
-    with fees.hastened(MAINTENANCE):
+    with fees.triggering(MAINTENANCE):
         fees.ratchet(replay)
     assert totals() == reverted
     assert "2026-02-27" in fees.ratchet(status)

@@ -169,7 +169,7 @@ def test_preview_backfill_undo_and_erase(baskets):
     command = "erase baskets kept_records customer=17 --reason request"
     text = baskets.ratchet(f"{command} --dry-run")
     assert baskets.tables() == loaded
-    with baskets.observed() as erasure, baskets.hastened(MAINTENANCE):
+    with baskets.observed() as erasure, baskets.triggering(MAINTENANCE):
         baskets.ratchet(f"{command} --yes")
         until("the customer is gone", lambda: not baskets.query("select from lines where customer = 17"), 600)
     assert erasure.changes["lines"].rows > 3, "the new departments reach other customers' rows"

@@ -41,12 +41,8 @@ def next_report(job, now):
     return report
 
 
-def test_berlin_days_close_and_are_restated_by_name(deploy, request):
-    job = deploy(NAME)
-    for dag in (PERIODS_DAG, REPORT):
-        job.find_dag(dag)
-        job.pause(dag == PERIODS_DAG, dag)
-    request.addfinalizer(lambda: job.pause(True, PERIODS_DAG))
+def test_berlin_days_close_and_are_restated_by_name(deploy):
+    job = deploy(NAME, report=REPORT)
     timely = receipts("2025-03-29", "2025-04-02") + receipts("2025-10-25", "2025-11-02")
     job.produce("receipts", timely + timely[::7])
     job.load()

@@ -37,7 +37,7 @@ def check_totals(job, records):
 def wait_for_report(job, kind):
     """Wait for the downstream run that the newest event of this kind triggers, and return its result."""
     newest = "select id from ratchet.period_events where pipeline = %s and kind = %s order by id desc limit 1"
-    with job.hastened(PERIODS_DAG):
+    with job.triggering(PERIODS_DAG):
         ((event_id,),) = until(f"the ledger has a {kind} event", lambda: job.query(newest, NAME, kind), 300)
         reports = until(
             f"the {kind} event triggers {REPORT}",
@@ -53,12 +53,8 @@ def check_report(job, kind, records):
     assert Decimal(report["total"]) == sum(Decimal(record["amount"]) for record in records)
 
 
-def test_closed_hours_change_only_by_announced_restatements(deploy, request):
-    job = deploy(NAME)
-    for dag in (PERIODS_DAG, REPORT):
-        job.find_dag(dag)
-        job.pause(dag == PERIODS_DAG, dag)
-    request.addfinalizer(lambda: job.pause(True, PERIODS_DAG))
+def test_closed_hours_change_only_by_announced_restatements(deploy):
+    job = deploy(NAME, report=REPORT)
     start = datetime.now(UTC).replace(minute=0, second=0, microsecond=0) - 5 * HOUR
     timely, late, still_open = sales(start, 600), sales(start, 40), sales(start + 7 * HOUR, 25)
     job.produce(NAME, timely[:300], at=start + HOUR / 2)
@@ -99,6 +95,6 @@ def test_closed_hours_change_only_by_announced_restatements(deploy, request):
     (job.stack.home / "airflow" / MARKER).touch()
     report = wait_for_report(job, "reopen")
     assert report["restated"] and report["closed_until"] is None
-    with job.hastened(PERIODS_DAG):
+    with job.triggering(PERIODS_DAG):
         until("the reopening is confirmed", lambda: job.query(confirmed, NAME, report["event_id"]), 300)
     migrate(job.stack.ledger_url, without_close)
