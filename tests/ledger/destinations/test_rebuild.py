@@ -7,6 +7,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from unittest.mock import patch
 
 import pytest
 
@@ -16,6 +17,7 @@ from ratchet.destinations.postgres.client import PostgresClient
 from ratchet.errors import DestinationRefused
 from ratchet.operate.delivery.destinations import How
 from ratchet.operate.snapshot.status import status
+from tests.until import until
 
 from ..retention.sandbox import ids_in, undelivered
 from .warehouse import COPY, Killed, around, kill, pipeline, rows
@@ -72,13 +74,21 @@ def test_rebuilds_finish_under_continuous_commits(warehouse):
     box, count = warehouse(pipeline("first", ())), 20_000
     box.commit(rows(*range(count)))
     box.deploy(pipeline("first"))
-    with ThreadPoolExecutor(1) as pool:
+    restart = PostgresClient.restart
+
+    def overlapped(*arguments):
+        # A copy can be quicker than a commit. Of the next two commits, the second starts after the copy's snapshot.
+        result, target = restart(*arguments), count + 2
+        until("two commits follow the copy", lambda: count >= target, 60)
+        return result
+
+    with patch.object(PostgresClient, "restart", overlapped), ThreadPoolExecutor(1) as pool:
         rebuilds = pool.submit(lambda: [box.attach(COPY, How.ANEW) for _ in range(5)])
         while not rebuilds.done():
             box.commit(rows(count))
             count += 1
             assert count < 20_500, "the rebuilds do not finish"
-    assert any(each.last > each.step for each in rebuilds.result())
+    assert all(each.last > each.step for each in rebuilds.result())
     assert (box.copied(), box.gaps(), box.verify()) == ([(each, 10) for each in range(count)], [], [])
 
 
