@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from uuid import uuid4
 
 import pytest
 
@@ -11,11 +12,15 @@ from ratchet import DeltaLake, Files, KafkaTopic, Table
 from ratchet.commands.context import variables
 from ratchet.commands.exporter import DatasetResolver
 from ratchet.destinations.dataset import Dataset
-from ratchet.spec.loading import load_pipelines
 from ratchet.values.endpoint import CONNECTIONS
-from tests.acceptance.transforms import HOLDS
 
 TABLE = Table("sales.orders", database="warehouse")
+SPEC = """from ratchet import *
+TO = [Table("elsewhere.arriving", database="ratchet_ledger"), KafkaTopic("arriving-out"), DeltaLake("/lake")]
+PIPELINE = Pipeline(
+    name="arriving", source=Topic("t", value=Json("a int")), sinks=[Append("rows", columns="a int", to=TO)]
+)
+"""
 
 
 @pytest.mark.parametrize(
@@ -54,12 +59,14 @@ def test_a_directory_is_a_path_and_a_place_in_an_object_store_a_key_of_its_bucke
 
 
 def test_the_exporter_names_what_the_connections_here_lead_to_and_the_rest_when_they_do(monkeypatch, tmp_path, capsys):
-    monkeypatch.setenv("RATCHET_PIPELINES", "tests.acceptance.pipelines")
-    monkeypatch.setenv(HOLDS, str(tmp_path))
+    (package := tmp_path / f"specs_{uuid4().hex}").mkdir()
+    (package / "arriving.py").write_text(SPEC)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("RATCHET_PIPELINES", package.name)
     monkeypatch.setenv("RATCHET_KAFKA", '{"bootstrap.servers": "k:9092"}')
     monkeypatch.delenv(CONNECTIONS, raising=False)
     variables.cache_clear()
-    topic, lake, table = "kafka:arriving-out", f"delta:{load_lake()}", "ratchet_ledger:elsewhere.arriving"
+    topic, lake, table = "kafka:arriving-out", "delta:/lake", "ratchet_ledger:elsewhere.arriving"
     names = DatasetResolver()
     found = names.resolve("arriving")
     assert found.keys() == {topic, lake} and found[topic] == Dataset("kafka://k:9092", "arriving-out")
@@ -69,9 +76,3 @@ def test_the_exporter_names_what_the_connections_here_lead_to_and_the_rest_when_
     said = capsys.readouterr()
     warnings = re.findall("could not resolve the dataset name for .*: SettingsError", said.out + said.err)
     assert len(warnings) == 1 and "secret" not in said.out + said.err
-
-
-def load_lake() -> str:
-    """The directory that the spec names, whichever test has imported it first."""
-    sinks = load_pipelines()["arriving"].sinks
-    return next(to.name for sink in sinks for to in sink.destinations if isinstance(to, DeltaLake))
