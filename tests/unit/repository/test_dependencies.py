@@ -4,12 +4,13 @@ import ast
 import re
 import sys
 import tomllib
-from importlib.metadata import distribution
+from importlib.metadata import distribution, packages_distributions
 from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
+from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from ratchet import extras
@@ -63,6 +64,23 @@ def test_every_imported_package_is_declared():
         for line in distribution(name).read_text("RECORD").splitlines()
     }
     assert imported - provided - sys.stdlib_module_names - {"_typeshed"} == {"ratchet"}
+
+
+@pytest.mark.slow
+def test_the_other_environments_have_the_packages_that_tests_import():
+    # pytest imports a module even if it selects none of its tests.
+    imported = {
+        package
+        for path in (ROOT / "tests").rglob("*.py")
+        if not path.is_relative_to(ROOT / "tests" / "platforms")
+        for package in re.findall(r"^(?:from|import) (\w+)", path.read_text(), re.MULTILINE)
+    }
+    providers = packages_distributions()
+    needed = {name: {*map(canonicalize_name, providers[name])} for name in imported & providers.keys() - {"ratchet"}}
+    assert "pytest" in needed
+    for environment in ENVIRONMENTS:
+        pins = dict(locked(f"tests/{environment}/requirements.txt"))
+        assert {name for name, names in needed.items() if names.isdisjoint(pins)} == set(), environment
 
 
 def test_every_dependency_is_a_range_with_a_lower_bound():
