@@ -4,7 +4,7 @@ import ast
 import re
 import sys
 import tomllib
-from importlib.metadata import distribution, packages_distributions
+from importlib.metadata import distribution, distributions
 from pathlib import Path
 
 import pytest
@@ -49,38 +49,40 @@ def locked(file: str) -> list[tuple[str, str]]:
     return re.findall(r"^([a-z][\w.-]*)==(\S+)", (ROOT / file).read_text(), re.MULTILINE)
 
 
+def imported_by(nodes) -> set[str]:
+    imported = set()
+    for node in nodes:
+        if isinstance(node, ast.Import):
+            imported |= {package_of(alias.name) for alias in node.names}
+        elif isinstance(node, ast.ImportFrom) and not node.level:
+            imported |= {package_of(f"{node.module}.{alias.name}") for alias in node.names}
+    return imported
+
+
+def provided_by(installed) -> set[str]:
+    paths = (line.partition(",")[0] for line in (installed.read_text("RECORD") or "").splitlines())
+    return {package_of(path.removesuffix("/__init__.py").replace("/", ".")) for path in paths}
+
+
 @pytest.mark.slow
 def test_every_imported_package_is_declared():
-    imported = set()
-    for path in (ROOT / "include" / "ratchet").rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.Import):
-                imported |= {package_of(alias.name) for alias in node.names}
-            elif isinstance(node, ast.ImportFrom):
-                imported |= {package_of(f"{node.module}.{alias.name}") for alias in node.names}
-    provided = {
-        package_of(line.replace("/", "."))
-        for name in (*DECLARED, *COMPONENTS)
-        for line in distribution(name).read_text("RECORD").splitlines()
-    }
+    paths = (ROOT / "include" / "ratchet").rglob("*.py")
+    imported = imported_by(node for path in paths for node in ast.walk(ast.parse(path.read_text())))
+    provided = {package for name in (*DECLARED, *COMPONENTS) for package in provided_by(distribution(name))}
     assert imported - provided - sys.stdlib_module_names - {"_typeshed"} == {"ratchet"}
 
 
 @pytest.mark.slow
 def test_the_other_environments_have_the_packages_that_tests_import():
     # pytest imports a module even if it selects none of its tests.
-    imported = {
-        package
-        for path in (ROOT / "tests").rglob("*.py")
-        if not path.is_relative_to(ROOT / "tests" / "platforms")
-        for package in re.findall(r"^(?:from|import) (\w+)", path.read_text(), re.MULTILINE)
-    }
-    providers = packages_distributions()
-    needed = {name: {*map(canonicalize_name, providers[name])} for name in imported & providers.keys() - {"ratchet"}}
-    assert "pytest" in needed
+    paths = (path for path in (ROOT / "tests").rglob("*.py") if not path.is_relative_to(ROOT / "tests" / "platforms"))
+    imported = imported_by(node for path in paths for node in ast.parse(path.read_text()).body) - {"ratchet", "tests"}
+    needed = {canonicalize_name(each.name): imported & provided_by(each) for each in distributions()}
+    assert "pytest" in needed["pytest"]
     for environment in ENVIRONMENTS:
         pins = dict(locked(f"tests/{environment}/requirements.txt"))
-        assert {name for name, names in needed.items() if names.isdisjoint(pins)} == set(), environment
+        available = {package for name in pins for package in needed.get(name, ())}
+        assert set().union(*needed.values()) - available == set(), environment
 
 
 def test_every_dependency_is_a_range_with_a_lower_bound():
