@@ -111,6 +111,7 @@ def test_backfill_of_a_deleted_run_replays(cleaned):
 def test_arrivals_resume_after_their_trigger_is_deleted(cleaned):
     arriving = cleaned["arriving"]
     arriving.publish(4)
+    # The next parse restores the trigger, and the suite parses only every ten minutes.
     arriving.reparse()
     until("the records are committed", lambda: arriving.reached() == 11, 180)
     arriving.is_whole()

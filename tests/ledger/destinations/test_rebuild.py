@@ -70,10 +70,11 @@ def test_attach_after_a_killed_rebuild(warehouse, moment, then, ids, gaps):
 
 
 @pytest.mark.all
-def test_rebuilds_finish_under_continuous_commits(warehouse):
-    box, count = warehouse(pipeline("first", ())), 20_000
+@pytest.mark.parametrize("kind", ["first", "append", "upsert", "totals"])
+def test_rebuilds_finish_under_continuous_commits(warehouse, kind):
+    box, count = warehouse(pipeline(kind, ())), 20_000
     box.commit(rows(*range(count)))
-    box.deploy(pipeline("first"))
+    box.deploy(pipeline(kind))
     restart = PostgresClient.restart
 
     def overlapped(*arguments):
