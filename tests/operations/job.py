@@ -35,8 +35,7 @@ def run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, opens: Open, site: 
     positions, tally = records_of(ledger, work), Tally()
     outputs = job_outputs(ledger, spec, work, site, oracle, work.token.revision, tally)
     stagings, sinks = direct.stagings(ledger, spec, opens), sinks_of(spec)
-    into = Into(ledger.url, work.token, work.ranges, work.relations, work.source, spec.private, stagings)
-    with Writer(into, Tag(0, 0), sinks) as writer:
+    with Writer(Into.of(spec, ledger.url, work, stagings), Tag(0, 0), sinks) as writer:
         for sink in sinks:
             if sink.name in outputs:
                 writer.write(sink, outputs[sink.name])

@@ -99,6 +99,39 @@ def test_no_superseded_row_returns_between_the_replays(rig):
     assert run("replay 1") == others
 
 
+def numbering(records):
+    return cancelling(records.withColumn("number", functions.concat(functions.lit("#"), "id")))
+
+
+@pytest.mark.all
+@pytest.mark.parametrize(
+    "transform",
+    [f"{__name__}:numbering", Sql(latest="select *, concat('#', id) as number, amount = 9 as _deleted from records")],
+    ids=["frames", "sql"],
+)
+def test_deletion_that_its_transaction_has_overwritten(rig, transform):
+    topic, columns = rig.topic(2), "customer int, amount int"
+    source = Topic(topic, value=Json(f"id int, {columns}"))
+    sink = Upsert("latest", key="number string", columns=columns, order="amount")
+    spec = Pipeline(name="shop", source=source, transform=transform, sinks=[sink], keep_records="forever")
+
+    def run(name, *records):
+        for number, customer, amount in records:
+            value = json.dumps({"id": number, "customer": customer, "amount": amount}).encode()
+            rig.send(topic, value, partition=number % 2)
+        for work in rig.begin(spec, name):
+            rig.check(spec, work, rig.run(spec, work))
+        commit(rig.ledger, spec, rig.claim)
+        with psycopg.connect(rig.ledger.url) as conn:
+            return sorted(conn.execute("select number, customer from latest"))
+
+    run("first", (1, 1, 1), (2, 7, 1), (3, 3, 1))
+    assert run("second", (1, 7, 9), (1, 7, 10), (2, 7, 9), (2, 7, 10)) == [("#1", 7), ("#2", 7), ("#3", 3)]
+    assert erase_records(rig.ledger, spec, {"customer": "7"}, "a request", "test").rows == {1: 1, 2: 3}
+    run("replay 1")
+    assert run("replay 2") == [("#3", 3)] and not any(check.faults for check in verify(rig.ledger, spec))
+
+
 @pytest.mark.all
 def test_dry_run_shows_a_changed_lookup(rig, tmp_path, monkeypatch):
     topic, lookup = rig.topic(1), tmp_path / "departments.json"

@@ -5,13 +5,16 @@ from itertools import count
 import pytest
 
 from ratchet import Accumulate, Append, Json, Pipeline, Topic, Upsert
+from ratchet.errors import NotRevisable
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.replays import replay
 from ratchet.testing import Sandbox
+from tests.ledger.erasure.sandbox import ALICE
+from tests.ledger.erasure.test_deletions import HISTORIES, needs_spark, spec_with  # noqa: F401
 from tests.ledger.test_roles import roles  # noqa: F401
 
-from .releases import FORMAT_4, FORMAT_5, extract, python
+from .releases import FORMAT_4, FORMAT_5, VERSION_0_4, extract, python
 from .test_sink_gaps import OLD_DEPLOYMENT
 
 OLD_UPSERT = """
@@ -29,6 +32,18 @@ box.deploy(box._declared)
 migrate(box.url, [box.spec], *sys.argv[2:])
 box.commit([{"id": 1, "version": 1}, {"id": 2, "version": 1}])
 box.commit([{"id": 1, "version": 2}])
+"""
+OLD_DELETION = """
+import sys
+from ratchet.ledger.connection import Ledger
+from ratchet.testing import Sandbox
+from tests.ledger.erasure.test_deletions import HISTORIES, spec_with
+
+box = Sandbox(spec_with("source key"))
+box.url, box._ledger = sys.argv[1], Ledger(sys.argv[1])
+box.deploy(box._declared)
+for records in HISTORIES["rewritten key"]:
+    box.commit(records)
 """
 
 
@@ -76,3 +91,19 @@ def test_pipeline_role_hides_a_superseded_row_from_before_the_upgrade(roles, tmp
         replay.cancel_range(box._ledger, box.spec, 1, 1, "a request", "ann")
         box.commit()
         assert box.query("select id from latest") == [{"id": 2}] and box.verify() == []
+
+
+@pytest.mark.all
+def test_replay_records_a_deletion_from_before_the_upgrade(ledger_url, tmp_path):
+    python(extract(VERSION_0_4, tmp_path, "include/ratchet"), "-c", OLD_DELETION, ledger_url)
+    box = Sandbox(spec_with("source key"))
+    box.url, box._runs = ledger_url, count(100)
+    with Ledger(ledger_url) as box._ledger:
+        box.deploy(box._declared)
+        box._append([each for records in HISTORIES["rewritten key"] for each in records])
+        with pytest.raises(NotRevisable, match="ratchet replay shop --from 2 --to 2"):
+            erase_records(box._ledger, box.spec, {"customer": ALICE}, "a request", "ann")
+        box.replay(2)
+        erase_records(box._ledger, box.spec, {"customer": ALICE}, "a request", "ann")
+        box.commit()
+        assert box.query("table latest") == [] and box.verify() == []

@@ -172,6 +172,8 @@ class SinkVote:
     """For a direct sink, the name and SHA-256 of each writer's manifest."""
     empty_ids: int = field(default=0, compare=False)
     """How many rows had an empty value in a column that identifies duplicates. It is logged and not stored."""
+    deletions: tuple[str, ...] | None = None
+    """An Upsert's `combined_deletions`, if they are recorded."""
 
 
 @dataclass(frozen=True)

@@ -221,13 +221,15 @@ def _votes(pipeline: Param, txid: Param, epoch: Param) -> Executable:
 
 def vote_to_json(vote: SinkVote) -> dict[str, Any]:
     """The stored form of a sink's part of a vote; the checksum as text, since JSON numbers are not 64 bits wide."""
-    manifests = {"manifests": list(vote.manifests)} if vote.manifests else {}
-    return {"writers": list(vote.writers), "rows": vote.rows, "checksum": str(vote.checksum), **manifests}
+    lists = {"manifests": list(vote.manifests)} if vote.manifests else {}
+    lists |= {} if vote.deletions is None else {"deletions": list(vote.deletions)}
+    return {"writers": list(vote.writers), "rows": vote.rows, "checksum": str(vote.checksum), **lists}
 
 
 def vote_from_json(said: Mapping[str, Any]) -> SinkVote:
     """The sink's part of a vote from its stored form."""
-    return SinkVote(tuple(said["writers"]), said["rows"], int(said["checksum"]), tuple(said.get("manifests", ())))
+    manifests, deletions = tuple(said.get("manifests", ())), tuple(said["deletions"]) if "deletions" in said else None
+    return SinkVote(tuple(said["writers"]), said["rows"], int(said["checksum"]), manifests, deletions=deletions)
 
 
 def _next_try(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow) -> SliceWork:

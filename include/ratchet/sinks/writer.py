@@ -25,7 +25,8 @@ from ratchet.ledger.database.linger import closing_after
 from ratchet.ledger.fence import hold_try
 from ratchet.ledger.records import kept
 from ratchet.ledger.records.manifest import Chunk
-from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag, clause, counted
+from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, SliceWork, Tag, clause, counted
+from ratchet.sinks import combined_deletions
 from ratchet.sinks.checksum import MODULUS, batch_checksum
 from ratchet.sinks.encoding.binary import encoder_of, wire_batch
 from ratchet.sinks.encoding.forms import canonicalize
@@ -36,6 +37,7 @@ from ratchet.sinks.positions import PositionLog
 from ratchet.sinks.staging import Attempt, Staging, StagingWriter
 from ratchet.sinks.types import PIPELINE, SOURCE, TXID, WRITER
 from ratchet.sinks.upsert import Upsert
+from ratchet.spec.pipeline import Pipeline
 from ratchet.values.arrow import arrow_type, repeated
 from ratchet.values.withheld import postgres_said
 
@@ -74,6 +76,14 @@ class Into:
     private: bool = False
     stagings: Mapping[str, Staging] = field(default_factory=dict[str, Staging])
     """How each direct sink is written."""
+    lists_deletions: bool = False
+    """Whether an Upsert's vote has its `combined_deletions`."""
+
+    @classmethod
+    def of(cls, spec: Pipeline, ledger_url: str, work: SliceWork, stagings: Mapping[str, Staging]) -> Into:
+        lists_deletions = bool(spec.keep_records or work.kept) and any(each.transform for each in spec.routes or [spec])
+        options = spec.private, stagings, lists_deletions
+        return cls(ledger_url, work.token, work.ranges, work.relations, work.source, *options)
 
     def __repr__(self) -> str:
         # The URL holds a password, and Spark may print a plan.
@@ -90,6 +100,7 @@ class Written:
     manifest: str | None = None
     """Set for a direct sink."""
     empty_ids: int = 0
+    deletions: Sequence[str] | None = None
 
 
 def vote_for(accepted: Iterable[Written]) -> SinkVote:
@@ -98,7 +109,9 @@ def vote_for(accepted: Iterable[Written]) -> SinkVote:
     checksum = sum(each.checksum for each in done) % MODULUS
     manifests = tuple(each.manifest for each in done if each.manifest)
     rows, empty_ids = sum(each.rows for each in done), sum(each.empty_ids for each in done)
-    return SinkVote(tuple(each.writer for each in done), rows, checksum, manifests, empty_ids)
+    lists = [each.deletions for each in done if each.deletions is not None]
+    deletions = tuple(chain.from_iterable(lists)) if lists else None
+    return SinkVote(tuple(each.writer for each in done), rows, checksum, manifests, empty_ids, deletions)
 
 
 def _count_empty(rows: pa.Table, names: Sequence[str]) -> int:
@@ -120,6 +133,7 @@ class _Going:
         self.waiting_rows = self.waiting_bytes = 0
         self.spans = Span()
         self.empty_ids = 0
+        self.deletions: list[str] = []
         self.files: tuple[StagingWriter, PositionLog] | None = None
 
 
@@ -187,6 +201,9 @@ class Writer:
         """Send what is waiting, and commit it if the try is still the current one; what was written for each sink."""
         for sink in self._sinks:
             self._flush(sink)
+            if self._lists_deletions(sink):
+                going = self._going[sink.name]
+                going.done = replace(going.done, deletions=going.deletions)
         for going in self._going.values():
             if going.files:
                 going.done = replace(going.done, manifest=going.files[0].pre_commit())
@@ -207,6 +224,9 @@ class Writer:
                 self._open.close()
         return {name: replace(going.done, empty_ids=going.empty_ids) for name, going in self._going.items()}
 
+    def _lists_deletions(self, sink: Sink) -> bool:
+        return self._into.lists_deletions and isinstance(sink, Upsert)
+
     def _flush(self, sink: Sink) -> None:
         going = self._going[sink.name]
         waiting, going.waiting = going.waiting, []
@@ -214,6 +234,8 @@ class Writer:
         if not waiting:
             return
         combined = sink.combine(pa.concat_tables(waiting)).combine_chunks()
+        if self._lists_deletions(sink) and combined.num_rows < sum(map(len, waiting)):
+            going.deletions += combined_deletions.encode(pa.concat_tables(waiting), sink.key_names)
         # What they were made of is needed no more.
         del waiting
         check_not_null(sink, combined, f"{self._where}: ")

@@ -108,7 +108,7 @@ def run_slice(
             votes, tally = dict.fromkeys((sink.name for sink in sinks_of(spec)), NOTHING), Tally()
             if _is_to_be_read(work):
                 stagings = _stagings(spec, ledger_url, servers)
-                into = Into(ledger_url, work.token, work.ranges, work.relations, work.source, spec.private, stagings)
+                into = Into.of(spec, ledger_url, work, stagings)
                 votes, tally, warnings = _run(spark, spec, work, into, servers, clock)
             is_measured = spec.adapts_sizes and sum(map(len, work.ranges)) >= MEASURE_FROM
             cores = cores_of(spark) if is_measured else None

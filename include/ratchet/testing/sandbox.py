@@ -261,8 +261,7 @@ class Sandbox:
     def _job(self, work: SliceWork) -> Vote:
         tally = Tally()
         stagings, sinks = direct.stagings(self._ledger, self.spec, self._open), sinks_of(self.spec)
-        into = Into(self.url, work.token, work.ranges, work.relations, work.source, self.spec.private, stagings)
-        with Writer(into, Tag(0, 0), sinks) as writer:
+        with Writer(Into.of(self.spec, self.url, work, stagings), Tag(0, 0), sinks) as writer:
             batch = self._read(work, tally, writer)
             check_losses(self.spec, work, batch, self._endpoints, self._warn)
             endpoints, find_schemas = with_kept_schemas(work, self._endpoints, tally)

@@ -271,19 +271,6 @@ def without_transform(monkeypatch):
 
 
 @slow
-def test_unknown_deletion_of_another_row_is_reported(open_box, without_transform):
-    box = open_box(spec_of(LATEST, transform=f"{__name__}:cancelling"))
-    box.commit([order(1, BOB)])
-    box.commit([order(1, ALICE, 9), order(1, ALICE, 10)])
-    plan = box.erase_records(dry_run=True, customer=ALICE)
-    assert plan.reverted == {"latest": 1} and plan.problems
-    box.erase_records(customer=ALICE)
-    box.commit()
-    box.commit([order(1, BOB, 9)])
-    assert box.ids("latest") == [] and not box.tables_with(ALICE) and box.verify() == []
-
-
-@slow
 def test_commits_continue_while_rows_are_masked(open_box, monkeypatch):
     box, blank = open_box(spec_of(LATEST)), Upsert.blank
     box.commit([order(1, ALICE, 1)])

@@ -51,6 +51,11 @@ SEQUENCES = {
     ),
     "unfinished erasure": (PLAIN, [BOTH, DELETE, (*ERASE, "cancelled")], INCOMPLETE),
     "reused key": (PLAIN, [BOTH, ("load", ANN._replace(kind=CANCELLATION), ANN), (*ERASE, "cancelled")], INCOMPLETE),
+    "deleted and reused key": (
+        PLAIN,
+        [BOTH, ("load", Order("b", "ann", kind=CANCELLATION), Order("b", "ann")), ERASE],
+        INCOMPLETE,
+    ),
     "corrected field": (
         Code(reads_seller=True),
         [("load", ANN, Order("b", seller="ann")), ("change", {"reads_seller": False}), ("replay_stale", True), ERASE],

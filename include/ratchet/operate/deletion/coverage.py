@@ -64,7 +64,7 @@ def classify(conn: Connection, search: Search, current: Line) -> Coverage:
     replayed = (earlier | Txids.of(txids)) - Txids.of(refusals)
     voided = Txids.of(conn.scalars(select(t.txid).where(t.pipeline == spec.name, t.state == State.VOIDED)))
     unsearched, selected = Txids.between(1, head) - search.searched - voided, Txids.between(wanted[0], wanted[-1])
-    copied = Txids.between(first_to_copy(conn, spec, search.line), head)
+    copied = Txids.between(first_to_copy(conn, spec, search.line), head) - record_erasures.txids(conn, spec.name)
     if totals := kept.totals(conn, [spec.name]).get(spec.name):
         copied |= totals.txids
     return Coverage(

@@ -77,7 +77,8 @@ def erase_records(
     Raises:
         SettingsError: A condition or the reason is invalid, or the spec is not migrated.
         IllegalMove: The match is ambiguous, or a record also has other customers' rows.
-        NotRevisable: A replay has an obstacle that the operator can remove, or would clear a removed column.
+        NotRevisable: A replay has an obstacle that the operator can remove, or could clear a removed column or
+            restore a deleted row.
         KeptRecordsDamaged: A transaction could not be searched.
     """
     with ledger.snapshot() as conn:
@@ -98,6 +99,7 @@ def erase_records(
         coverage = _coverage(conn, search)
         findings = check.findings(coverage)
         _check_columns(spec.name, check.cleared_columns())
+        _check_deletions(spec.name, Txids.of(txid for each in findings for txid in check.unlisted_deletions(each)))
         plan = _plan(conn, search, tuple(key), coverage, findings)
     if dry_run:
         return preview(plan, search.by_txid()) if preview and plan.replays else plan
@@ -177,6 +179,15 @@ def _check_columns(pipeline: str, cleared: Mapping[str, Sequence[int]]) -> None:
         )
 
 
+def _check_deletions(pipeline: str, txids: Txids) -> None:
+    if txids:
+        raise NotRevisable(
+            f"{pipeline}: nothing was erased, because a key would revert to a row that the customer may have deleted "
+            f"in {spans(txids)}. Run `ratchet replay {pipeline} --from {txids.first} --to {txids.last} --reason …`, "
+            "which records the deletions, and repeat the command when it has committed."
+        )
+
+
 def _plan(
     conn: Connection, search: Search, columns: tuple[str, ...], coverage: Coverage, findings: Sequence[Findings]
 ) -> Erased:
@@ -188,6 +199,8 @@ def _plan(
             f"the replays also apply code version {spec.code_hash} to all other records of {spans(stale)}. Preview "
             "that with --dry-run"
         )
+        if search.needed_deletions.count:
+            warnings.append("other code can turn a kept deletion into a row. Repeat the command after the replays")
         if any(isinstance(gate, Condition) for gate in spec.gates):
             warnings.append(
                 "with other code, each Condition must hold without the erased records. If in doubt, replay first"

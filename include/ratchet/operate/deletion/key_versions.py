@@ -85,23 +85,32 @@ def _by_key(conn: Connection, query: Query) -> Iterator[tuple[Key, list[Version]
         yield key, [Version(Location(*row[:3]), *row[3:7]) for row in versions]
 
 
-def needed_deletions(versions: Sequence[Version], is_erased: Callable[[Location], bool]) -> Iterator[Location]:
+def needed_deletions(
+    versions: Sequence[Version], is_erased: Callable[[Location], bool], *, is_order_guessed: bool
+) -> Iterator[Location]:
     """Yield the erased deletions that hide, or may hide, a row that stays."""
     hides_survivor = hides_row = False
+    survivors = surviving_rows(versions, is_erased) if is_order_guessed else []
     for version in reversed(versions):
         hides_row |= not version.is_deletion
         if not is_erased(version.at):
             # A deletion that is not stored may be a dead letter.
             hides_survivor = not version.is_deletion or (hides_survivor and not version.is_stored)
-        elif version.is_deletion and (hides_survivor or not (hides_row or version.is_recomputed)):
-            yield version.at
+        elif version.is_deletion:
+            may_hide = any(not (each.is_stored and version.is_stored) for each in survivors)
+            if hides_survivor or may_hide or not (hides_row or version.is_recomputed):
+                yield version.at
+
+
+def surviving_rows(versions: Sequence[Version], is_erased: Callable[[Location], bool]) -> list[Version]:
+    return [each for each in versions if not (each.is_deletion or is_erased(each.at))]
 
 
 def superseded_rows(versions: Sequence[Version], is_erased: Callable[[Location], bool]) -> list[Location]:
     """Return the erased rows that another version hides.
 
     Any of them may have been deleted: a delta lacks a deletion that its own transaction has superseded, and the
-    current code may be unable to recompute it.
+    votes may not list it.
     """
     stored = [each for each in versions if each.is_stored]
     return [each.at for each in stored[1:] if is_erased(each.at) and not each.is_deletion]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import redirect_stdout, suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from io import StringIO
 
 import numpy as np
@@ -23,10 +23,13 @@ from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.deletion.record_conditions import sql_text
 from ratchet.operate.deletion.record_formats import branch_of
 from ratchet.operate.deletion.record_matcher import mask_of
-from ratchet.operate.deletion.record_search import Search
+from ratchet.operate.deletion.record_search import Location, Search
 from ratchet.operate.replays.schemas import endpoints_for
+from ratchet.protocol.revisions.applied import voted_of
+from ratchet.sinks import combined_deletions
 from ratchet.sinks.encoding.forms import normalize
 from ratchet.sinks.first import First
+from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, POSITION, TXID
 from ratchet.sinks.upsert import Upsert
 from ratchet.source.kept import reader
@@ -52,39 +55,74 @@ def version_columns(sink: Versioned) -> list[Column]:
     return [*sink.key_columns, *order, *POSITION, TXID, DELETED]
 
 
-def recompute(conn: Connection, search: Search, sinks: Sequence[Versioned]) -> dict[str, TextRows]:
-    """Return the `version_columns` of the matches, and of the records in their transactions that may share a key."""
-    tables = {sink.name: list[pa.Table]() for sink in sinks}
-    for sink, rows in _rows(conn, search, sinks, matching=True):
-        tables[sink.name].append(rows)
+@dataclass
+class Recomputed:
+    """The `version_columns` of the matches, and of the records in their transactions that may share a key."""
+
+    rows: TextRows = field(default_factory=TextRows)
+    guessed: set[Location] = field(default_factory=set[Location])
+    """The matches on which the transform could not run."""
+    lacks_keys: bool = False
+    """The source columns could not stand in for the transform's output."""
+
+
+def recompute(conn: Connection, search: Search, sinks: Sequence[Versioned]) -> dict[str, Recomputed]:
+    tables, result = {sink.name: list[pa.Table]() for sink in sinks}, {sink.name: Recomputed() for sink in sinks}
+    for sink, rows, guessed in _rows(conn, search, sinks, matching=True):
+        tables[sink.name] += [] if rows is None else [rows]
+        result[sink.name].guessed.update(guessed)
+        result[sink.name].lacks_keys |= rows is None
     matches = {name: pa.concat_tables(parts) for name, parts in tables.items() if parts}
-    for sink, rows in _rows(conn, search, [each for each in sinks if each.name in matches], matching=False):
+    for sink, rows, _ in _rows(conn, search, [each for each in sinks if each.name in matches], matching=False):
+        if rows is None:
+            continue
         for name in sink.key_names:
             rows = rows.filter(pc.is_in(rows[name], matches[sink.name][name].unique()))
         tables[sink.name].append(rows if len(rows) <= _MAX_ROWS else _winners(sink, rows))
-    return {
-        sink.name: {
+    for sink in sinks:
+        result[sink.name].rows = {
             column.name: [sql_text(value) for part in tables[sink.name] for value in part[column.name].to_pylist()]
             for column in version_columns(sink)
         }
-        for sink in sinks
-    }
+    return result
+
+
+def listed_versions(conn: Connection, pipeline: str, sink: Sink, txid: int) -> Iterator[list[tuple[Location, bool]]]:
+    """Yield the records of each key in a transaction's `combined_deletions`, and whether they are deletions."""
+    if committed := voted_of(conn, pipeline, sink, txid):
+        for key in combined_deletions.decode(committed.deletions or ()):
+            yield [(Location(txid, partition, offset), bool(deleted)) for _, partition, offset, deleted in key]
 
 
 def _rows(
     conn: Connection, search: Search, sinks: Sequence[Versioned], *, matching: bool
-) -> Iterator[tuple[Versioned, pa.Table]]:
+) -> Iterator[tuple[Versioned, pa.Table | None, list[Location]]]:
+    """Yield batches of versions, each with the records for which they are only a guess."""
     spec, topics = search.spec, search.line.topics
     for txid, positions in search.by_txid().items() if sinks else ():
         servers = Servers({}, endpoints_for(conn, spec, txid, search.endpoints))
         intake = replace(Intake.of(spec, topics, servers, None), was_committed=True)
         txn_time = read_transaction(conn, spec.name, txid).txn_time
+        deletions = {
+            sink.name: {at for key in listed_versions(conn, spec.name, sink, txid) for at, flag in key if flag}
+            for sink in sinks
+        }
         for opened in intake.decode(_records(conn, spec.name, txid, positions, matching=matching)):
-            if len(opened.rows) and (branch := branch_of(spec, topics.name(opened.rows["_partition"][0].as_py()))):
-                outputs = _transform(branch, search, records(opened.rows, txn_time))
-                for sink in (each for each in sinks if each.name in outputs):
-                    if (rows := _versions(sink, outputs[sink.name], txid)) is not None:
-                        yield sink, rows
+            if not len(opened.rows):
+                continue
+            if not (branch := branch_of(spec, topics.name(opened.rows["_partition"][0].as_py()))):
+                continue
+            rows = records(opened.rows, txn_time)
+            outputs = _transform(branch, search, rows)
+            for sink in sinks:
+                if outputs is not None and sink.name in outputs:
+                    yield sink, _versions(sink, outputs[sink.name], txid), []
+                elif outputs is None and any(each.name == sink.name for each in branch.sinks):
+                    # Assume that the transform passes the keys through.
+                    places = zip(rows["_partition"].to_pylist(), rows["_offset"].to_pylist(), strict=True)
+                    guessed = [Location(txid, *each) for each in places]
+                    versions = _versions(sink, rows, txid, [at in deletions[sink.name] for at in guessed])
+                    yield sink, versions, guessed if branch.transform else []
 
 
 def _records(
@@ -97,20 +135,22 @@ def _records(
             yield chunk.filter(pa.array(mask))
 
 
-def _transform(branch: Pipeline, search: Search, rows: pa.Table) -> Mapping[str, pa.Table]:
-    """Run the transform if this process can. Otherwise assume that it passes the keys through."""
+def _transform(branch: Pipeline, search: Search, rows: pa.Table) -> Mapping[str, pa.Table] | None:
+    """Run the transform if this process can."""
     # Its output could quote the erased records, and would corrupt `--json`.
     with suppress(RatchetError), redirect_stdout(StringIO()):
         if not spark_reason(branch):
             return TableTransform(branch, search.endpoints)(rows)
-    return {sink.name: rows for sink in branch.sinks}
+    return None
 
 
-def _versions(sink: Versioned, rows: pa.Table, txid: int) -> pa.Table | None:
+def _versions(sink: Versioned, rows: pa.Table, txid: int, is_deletion: Sequence[bool] = ()) -> pa.Table | None:
     columns, values = version_columns(sink), dict(zip(rows.column_names, rows.columns, strict=True))
     if not set(sink.key_names) <= values.keys():
         return None
     values = {DELETED.name: pa.repeat(False, len(rows)), **values, TXID.name: pa.repeat(txid, len(rows))}
+    if any(is_deletion):
+        values[DELETED.name] = pc.or_(values[DELETED.name], pa.array(is_deletion))
     try:
         rows = pa.table({c.name: values.get(c.name, pa.nulls(len(rows))).cast(arrow_type(c.type)) for c in columns})
     except pa.ArrowException:

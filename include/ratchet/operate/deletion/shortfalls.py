@@ -46,6 +46,13 @@ class Shortfalls:
         for each in self.findings:
             yield from self._remaining(each)
             yield from map(self._renamed, each.renamed)
+            if each.absent:
+                records = (row.reference for row in each.absent[:_EXAMPLES] if isinstance(row.reference, Location))
+                yield (
+                    f"{each.sink.name} lacks {counted(len(each.absent), 'key')} that only a replay could have reverted "
+                    "to an earlier row. If that row is current and another person's, publish it again: "
+                    f"{'; '.join(at.describe(self.search.line.topics) for at in records)}"
+                )
             if each.shared and self._may_be_own(each):
                 yield self._shared(each)
 
@@ -56,6 +63,11 @@ class Shortfalls:
             yield (
                 f"no replay reaches {spans(self.coverage.unreachable)}, and these conditions cannot search "
                 f"{unchecked}. Check those rows yourself"
+            )
+        if unknown := ", ".join(each.sink.name for each in self.findings if each.lacks_keys):
+            yield (
+                f"the command cannot compute the keys of {unknown}, so a key may revert to a row that the customer has "
+                "overwritten in the same transaction. Preview that with --dry-run"
             )
         if doubtful := sum(each.count for each in (search.other_case, search.before, search.replaced)):
             yield f"{counted(doubtful, 'other kept record')} may be the customer's; see the remaining copies"
@@ -114,9 +126,11 @@ class Shortfalls:
         return self.search.conditions.offset is None and (is_kafka_key or findings.reverted > 0)
 
     def _shared(self, findings: Findings) -> str:
+        # The prediction lacks a kept deletion whose key is unknown.
+        verb = "may" if self.search.needed_deletions.count else "will"
         return (
             f"in {findings.sink.name}, {counted(len(findings.shared), 'key keeps', 'keys keep')} versions that do not "
-            f"match, and {counted(findings.reverted, 'row')} will revert. Unless they are another "
+            f"match, and {counted(findings.reverted, 'row')} {verb} revert. Unless they are another "
             f"person's, erase them too: {self._commands(self._whole_key(findings, row) for row in findings.shared)}"
         )
 

@@ -30,6 +30,7 @@ from ratchet.sinks.keys import key_hash
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.revisions import comparison
+from ratchet.sinks.upsert import Upsert
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.values.txids import Txids
@@ -65,6 +66,10 @@ class Findings:
     """The erased rows that another version hides."""
     renamed: Sequence[Findings] = ()
     """The rows that have the values in columns that the transform has added."""
+    lacks_keys: bool = False
+    """The versions that the deltas lack are unknown."""
+    absent: list[Row] = field(default_factory=list[Row])
+    """The last row of each key that an erased record hides for good, because its replay was given up."""
 
 
 class SinkCheck:
@@ -108,15 +113,36 @@ class SinkCheck:
 
     def _needed(self) -> Iterator[Location]:
         for sink in (each for each in self._versioned if each.takes_deletions and self._search.matches):
+            is_guessed = bool(isinstance(sink, Upsert) and sink.order and self._recomputed[sink.name].guessed)
+            traced, unshared = set[Location](), set[Location]()
             for _, versions in self._versions(sink, sa.false()):
-                yield from key_versions.needed_deletions(versions, self._is_erased)
+                yield from key_versions.needed_deletions(versions, self._is_erased, is_order_guessed=is_guessed)
+                # A key without a stored version was guessed wrongly.
+                if stored := [each.at for each in versions if each.is_stored]:
+                    traced.update(each.at for each in versions if each.is_recomputed)
+                    unshared.update(() if key_versions.surviving_rows(versions, self._is_erased) else stored)
+            for txid in self._search.by_txid():
+                for key in record_keys.listed_versions(self._conn, self._spec.name, sink, txid):
+                    rows = [at for at, is_deletion in key if not is_deletion]
+                    if unshared.isdisjoint(at for at, _ in key) or not all(map(self._is_erased, rows)):
+                        yield from (at for at, flag in key if flag and self._is_erased(at) and at not in traced)
+
+    def unlisted_deletions(self, findings: Findings) -> Txids:
+        """Return the transactions in which an unknown deletion may hide the row to which a key would revert."""
+        sink, conn, name = findings.sink, self._conn, self._spec.name
+        if not (findings.reverted and isinstance(sink, Upsert) and self._search.conditions.offset is None):
+            return Txids()
+        guessed = set(filter(self._is_erased, self._recomputed[sink.name].guessed))
+        stored = conn.execute(at_locations(select(*sink.delta.c[LOCATION]), guessed))
+        commits = (voted_of(conn, name, sink, txid) for txid in {at.txid for at in guessed - set(map(tuple, stored))})
+        return Txids.of(each.txid for each in commits if each and each.deletions is None)
 
     def _is_erased(self, at: Location) -> bool:
         return (at in self._search.matches or at in self._earlier) and at.txid in self._coverage.replayed
 
     def _versions(self, sink: Versioned, has_value: ColumnElement[bool]) -> Iterator[tuple[Key, list[Version]]]:
         head, locations = self._search.line.head, self._selected | self._earlier
-        return key_versions.read(self._conn, sink, head, locations, has_value, self._recomputed[sink.name])
+        return key_versions.read(self._conn, sink, head, locations, has_value, self._recomputed[sink.name].rows)
 
     def _check(self, sink: Sink, ignored: Txids) -> Findings:
         is_relevant = self._is_relevant(sink)
@@ -138,6 +164,7 @@ class SinkCheck:
     def _find(self, sink: Sink, values: dict[str, str | None], ignored: Txids) -> Findings:
         result = Findings(sink, tuple(values))
         if isinstance(sink, Versioned):
+            result.lacks_keys = self._recomputed[sink.name].lacks_keys
             state = self._conn, self._spec, self._search.line
             skipped = {txid for txid in self._coverage.to_queue if sink.name in sink_gaps.skipped_sinks(*state, txid)}
             for key, versions in self._versions(sink, _has_values(sink.delta, values)):
@@ -185,6 +212,8 @@ class SinkCheck:
 
     def _check_key(self, result: Findings, key: Key, versions: Sequence[Version], ignored: Txids) -> None:
         result.superseded.update(key_versions.superseded_rows(versions, self._is_erased))
+        guessed = self._recomputed[result.sink.name].guessed
+        result.lacks_keys |= any(each.at in guessed and not each.is_recomputed for each in versions)
         staying = [each for each in versions if not self._is_erased(each.at)]
         winner = next((each for each in staying if each.is_stored or each.at.txid in self._coverage.replayed), None)
         own, others = list[Version](), list[Version]()
@@ -204,6 +233,8 @@ class SinkCheck:
             result.hidden.append(Row(stored.at.txid, stored.at, key))
         if others and any(each.at in self._selected for each in versions):
             result.shared.append(Row(others[0].at.txid, others[0].at, key))
+        if others and winner and winner.is_deletion and winner.at in self._earlier:
+            result.absent.append(Row(others[0].at.txid, others[0].at, key))
         visible = next((each for each in versions if each.is_stored), None)
         if winner and visible and not winner.is_deletion:
             result.reverted += visible.at in self._selected and self._is_erased(visible.at)

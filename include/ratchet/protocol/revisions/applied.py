@@ -97,7 +97,12 @@ def _sum(txid: int, newest_first: Sequence[Row[*tuple[Any, ...]]], renamed: Sequ
     if len(parts) == 1:
         return parts[0]
     rows, checksum = sum(part.rows for part in parts), sum(part.checksum for part in parts) % MODULUS
-    return replace(parts[-1], rows=rows, checksum=checksum, parts=tuple(part for part in parts if part.rows > 0))
+    whole = replace(parts[-1], rows=rows, checksum=checksum, parts=tuple(part for part in parts if part.rows > 0))
+    return replace(whole, deletions=_joined([part.deletions for part in parts]))
+
+
+def _joined(lists: Sequence[tuple[str, ...] | None]) -> tuple[str, ...] | None:
+    return None if None in lists else tuple(item for each in lists for item in each or ())
 
 
 def _part(txid: int, row: Row[*tuple[Any, ...]], renamed: Sequence[Rename]) -> Voted:
@@ -109,4 +114,5 @@ def _part(txid: int, row: Row[*tuple[Any, ...]], renamed: Sequence[Rename]) -> V
     if removed:
         rows, checksum = rows - removed["rows"], checksum - int(removed["checksum"])
     names = partial(renames.current_name, renames=renamed[int(applied.get("renames", 0)) :])
-    return Voted(txid, rows, checksum % MODULUS, row.applied, names, row.revision)
+    deletions = _joined([vote.deletions for vote in votes if vote.rows])
+    return Voted(txid, rows, checksum % MODULUS, row.applied, names, row.revision, deletions=deletions)

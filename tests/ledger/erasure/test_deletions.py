@@ -1,0 +1,238 @@
+"""A row that the customer has deleted stays deleted, even if the erasure cannot run the transform."""
+
+import random
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pytest
+
+from ratchet import Condition, Json, Pipeline, Route, Topic, Upsert
+from ratchet.errors import NotRevisable, ReplayLoss
+from ratchet.operate.deletion import record_keys
+from ratchet.operate.kept.deletion import prune_kept
+from ratchet.operate.replays import replay
+from ratchet.testing import Record
+from tests.ledger.retention.sandbox import AUDIT
+
+from .sandbox import ALICE, BOB, FIELDS, LATEST, order, spec_of
+from .test_matching import locations
+
+pytestmark = pytest.mark.slow
+CANCELLED = 9
+SINKS = {
+    "source key": LATEST,
+    "source order": Upsert("latest", key="id int", columns=FIELDS, order="amount"),
+    "computed order": Upsert("latest", key="id int", columns=f"{FIELDS}, version bigint", order="version"),
+    "computed key": Upsert("latest", key="number bigint, region string", columns=FIELDS, order="amount"),
+    "changed key": Upsert("latest", key="id int", columns=FIELDS, order="amount"),
+}
+
+
+def cancelling(records: pa.Table):
+    """An amount that ends in 9 cancels the order."""
+    added = {"number": pc.add(records["id"], 100), "region": pa.nulls(len(records), pa.string())}
+    added |= {"version": records["amount"], "_deleted": pa.array(records["amount"].to_numpy() % 10 == CANCELLED)}
+    return {"latest": pa.table(dict(zip(records.column_names, records.columns, strict=True)) | added)}
+
+
+def renumbering(records: pa.Table):
+    rows = cancelling(records)["latest"]
+    return {"latest": rows.drop_columns("id").append_column("id", pc.cast(rows["number"], pa.int32()))}
+
+
+def spec_with(kind, **options):
+    transform = renumbering if kind == "changed key" else cancelling
+    return spec_of(SINKS[kind], **{"transform": f"{__name__}:{transform.__name__}"} | options)
+
+
+def amounts(box):
+    return sorted(row["amount"] for row in box.query("table latest"))
+
+
+def forget_deletions(box):
+    """Give the votes the form that they had in version 0.4.0."""
+    box.query("update ratchet.slices set sinks = sinks #- '{latest,deletions}'")
+
+
+@pytest.fixture(autouse=True)
+def needs_spark(monkeypatch):
+    monkeypatch.setattr(record_keys, "spark_reason", lambda spec: spec.transform and "it takes a DataFrame")
+
+
+HISTORIES = {
+    "rewritten key": [[order(1, BOB, 1)], [order(1, ALICE, 9), order(1, ALICE, 10)]],
+    "one transaction": [[order(1, BOB, 1), order(1, ALICE, 9), order(1, ALICE, 10)]],
+    "overwritten row": [[order(1, ALICE, 1)], [order(1, BOB, 2), order(1, ALICE, 9)]],
+}
+
+
+@pytest.mark.parametrize("kind", SINKS)
+@pytest.mark.parametrize("history", HISTORIES)
+def test_row_of_another_customer_stays_deleted(open_box, kind, history):
+    box = open_box(spec_with(kind))
+    for records in HISTORIES[history]:
+        box.commit([*records, order(2, BOB, 20)])
+    result = box.erase_records(customer=ALICE)
+    box.commit()
+    assert amounts(box) == [20] and box.verify() == [] and not box.pending()
+    assert "1 kept deletion" in locations(result) and "will revert" not in repr(result)
+
+
+@pytest.mark.parametrize("kind", SINKS)
+def test_deletion_of_the_customers_own_row_is_erased(open_box, kind):
+    box = open_box(spec_with(kind))
+    box.commit([order(1, ALICE, 1), order(1, ALICE, 9), order(1, ALICE, 10), order(2, BOB, 20)])
+    result = box.erase_records(customer=ALICE)
+    box.commit()
+    assert amounts(box) == [20] and not result.problems and not box.tables_with(ALICE)
+
+
+@pytest.mark.parametrize("kind", ["computed key", "changed key"])
+def test_kept_deletion_of_an_unknown_key_is_erased_by_position(open_box, kind):
+    box = open_box(spec_with(kind))
+    box.commit([order(1, ALICE, 9), order(1, BOB, 10), order(2, ALICE, 20)])
+    result = box.erase_records(customer=ALICE)
+    (copy,) = (each for each in result.copies if "kept deletion" in each.location)
+    assert any("the keys of latest" in each for each in result.warnings)
+    box.commit()
+    box.erase_records(**dict(each.split("=") for each in copy.removal.rpartition(": ")[2].split()))
+    box.commit()
+    assert not box.tables_with(ALICE) and not box.pending() and box.verify() == []
+
+
+@pytest.mark.parametrize("kind", SINKS)
+def test_random_histories(open_box, monkeypatch, kind):
+    monkeypatch.setattr("ratchet.sinks.writer.BUFFER_ROWS", 1)
+    box, dice = open_box(spec_with(kind)), random.Random(kind)
+    # The amounts rise, so they identify and order the records.
+    records = [(dice.randrange(60), dice.choice([ALICE, BOB]), 10 * n + dice.choice([0, 0, 9])) for n in range(240)]
+    for start in range(0, 240, 80):
+        box.commit([order(*each) for each in records[start : start + 80]])
+    expected, doubtful = {}, set()
+    for number, customer, amount in records:
+        if amount % 10 == CANCELLED:
+            expected.pop(number, None)
+        elif customer == BOB:
+            expected[number] = amount
+    if kind in ("computed key", "changed key"):
+        # Without the keys, the command cannot see a row that the customer has overwritten in its own transaction.
+        for (number, customer, amount), later in ((each, records[n + 1 :]) for n, each in enumerate(records)):
+            successor = next((each for each in later if each[0] == number), (0, BOB, 0))
+            if customer == BOB and successor[1] == ALICE and successor[2] % 10 != CANCELLED:
+                doubtful |= {amount} if successor[2] // 800 == amount // 800 else set()
+    box.erase_records(customer=ALICE)
+    box.commit()
+    assert set(expected.values()) <= set(amounts(box)) <= {*expected.values(), *doubtful} and box.verify() == []
+
+
+def test_deletion_that_a_release_has_loaded(open_box):
+    box = open_box(spec_with("source key", value=Json("customer string not null, amount smallint")))
+    box.commit([order(1, BOB, 1)])
+    box.commit([order(1, ALICE, 40_009), order(1, ALICE, 40_010), order(2, BOB, 20)])
+    box.deploy(spec_with("source key"))
+    box.release(2)
+    assert amounts(box) == [20, 40_010]
+    box.erase_records(customer=ALICE)
+    box.commit()
+    assert amounts(box) == [20] and box.verify() == []
+
+
+def test_deletion_in_a_route(open_box):
+    def source(topic):
+        return Topic(topic, value=Json(FIELDS), key="id int not null")
+
+    routes = [
+        Route(source=source("a"), sinks=[LATEST.model_copy(update={"name": "plain"})]),
+        Route(source=source("b"), sinks=[LATEST], transform=f"{__name__}:cancelling"),
+    ]
+    box = open_box(Pipeline(name="shop", routes=routes, keep_records="forever"))
+    for records in HISTORIES["rewritten key"]:
+        box.commit([Record(each.value, key=each.key, topic="b") for each in records])
+    box.erase_records(customer=ALICE)
+    box.commit()
+    assert amounts(box) == [] and box.verify() == []
+
+
+def test_format_that_rejects_the_deletion(open_box):
+    box = open_box(spec_with("source key"))
+    for records in HISTORIES["rewritten key"]:
+        box.commit(records)
+    box.deploy(spec_with("source key", value=Json(f"{FIELDS}, region string not null")))
+    box.erase_records(customer=ALICE)
+    with pytest.raises(ReplayLoss):
+        box.commit()
+    box.deploy(spec_with("source key"))
+    box.erase_records(customer=ALICE)
+    box.commit()
+    assert amounts(box) == [] and not box.pending() and box.verify() == []
+
+
+def passing(records: pa.Table):
+    return {"latest": records}
+
+
+def test_other_code_can_turn_a_kept_deletion_into_a_row(open_box):
+    box = open_box(spec_with("source key"))
+    for records in HISTORIES["rewritten key"]:
+        box.commit(records)
+    box.deploy(spec_with("source key", transform=f"{__name__}:passing"))
+    assert any("turn a kept deletion into a row" in each for each in box.erase_records(customer=ALICE).warnings)
+    box.commit()
+    box.erase_records(customer=ALICE)
+    box.commit()
+    assert amounts(box) == [1] and not box.tables_with(ALICE) and box.verify() == []
+
+
+def test_gates_see_one_row_of_a_key(open_box):
+    box = open_box(spec_with("source key", gates=[Condition("merged", "(select count(*) from latest) = 1")]))
+    box.commit(HISTORIES["one transaction"][0])
+    assert amounts(box) == [10]
+
+
+@pytest.mark.parametrize(("kind", "keep_records"), [("source key", "forever"), ("computed key", None)])
+def test_unrecorded_deletions_need_a_replay_first(open_box, kind, keep_records):
+    box = open_box(spec_with(kind))
+    for records in HISTORIES["rewritten key"]:
+        box.commit(records)
+    forget_deletions(box)
+    box.deploy(spec_with(kind, keep_records=keep_records))
+    before = box.dump()
+    with pytest.raises(NotRevisable, match="nothing was erased.*`ratchet replay shop --from 2 --to 2 --reason …`"):
+        box.erase_records(customer=ALICE)
+    assert box.dump() == before
+    box.replay(2)
+    box.erase_records(customer=ALICE)
+    box.commit()
+    assert amounts(box) == [] and box.verify() == []
+
+
+@pytest.mark.parametrize(
+    ("records", "expected"),
+    [([order(2, ALICE, 9), order(2, ALICE, 10)], [1]), ([order(1, ALICE, 10)], [1])],
+    ids=["no row reverts", "no record is superseded"],
+)
+def test_unrecorded_deletions_that_cannot_matter(open_box, records, expected):
+    box = open_box(spec_with("source key"))
+    box.commit([order(1, BOB, 1)])
+    box.commit(records)
+    forget_deletions(box)
+    box.erase_records(customer=ALICE)
+    box.commit()
+    assert amounts(box) == expected and not box.tables_with(ALICE)
+
+
+def test_key_that_an_abandoned_replay_leaves_absent_is_reported(open_box):
+    box = open_box(spec_of(LATEST))
+    box.commit([order(1, BOB, 1)])
+    box.commit([order(1, ALICE, 5), order(2, ALICE, 5), order(3, BOB, 20)])
+    box.commit([order(1, ALICE, 6), order(2, ALICE, 6)])
+    box.erase_records(customer=ALICE)
+    replay.cancel_range(box.ledger, box.spec, 2, 2, *AUDIT)
+    box.commit()
+    box.query("delete from ratchet.kept_chunks where txid = 2")
+    prune_kept(box.ledger, box.spec, *AUDIT, only_damaged=True)
+    unreplayable, absent = box.erase_records(customer=ALICE).problems
+    assert "transaction 2" in unreplayable and "latest lacks 1 key" in absent
+    assert absent.endswith("publish it again: _txid=1 _topic=shop _partition=0 _offset=0")
+    box.commit([order(1, BOB, 1)])
+    assert amounts(box) == [1, 20] and not box.tables_with(ALICE) and not box.pending() and box.verify() == []
