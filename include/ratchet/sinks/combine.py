@@ -95,11 +95,16 @@ def _one_per_group(
     """Keep each group's first or last row in the order of `by`."""
     if not rows.num_rows:
         return rows
+    at, is_boundary = sort_groups(rows, groups, by)
+    return rows.take(at.filter(np.append(is_boundary, True) if keep_last else np.append(True, is_boundary)))
+
+
+def sort_groups(rows: pa.Table, groups: Sequence[str], by: Sequence[pa.ChunkedArray]) -> tuple[pa.Array, np.ndarray]:
+    """Return the indexes of the sorted rows, and whether each but the last ends its group."""
     # PostgreSQL updates the delta table's index of keys about a third faster when the rows arrive in its order.
     ranked = pa.table({str(i): column for i, column in enumerate([*rows.select(groups).columns, *by])}).combine_chunks()
     at = pc.sort_indices(ranked, sort_keys=[(name, "ascending") for name in ranked.column_names])
-    is_boundary = ~np.all([_equals_next(key.take(at)) for key in ranked.columns[: len(groups)]], axis=0)
-    return rows.take(at.filter(np.append(is_boundary, True) if keep_last else np.append(True, is_boundary)))
+    return at, ~np.all([_equals_next(key.take(at)) for key in ranked.columns[: len(groups)]], axis=0)
 
 
 def _equals_next(values: pa.ChunkedArray) -> np.ndarray:

@@ -18,23 +18,19 @@ from operator import itemgetter
 
 import numpy as np
 import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]
-import pyarrow.compute as pc
 
-_COLUMNS = "_partition", "_offset", "_deleted"
+from ratchet.sinks.combine import sort_groups
 
 
 def encode(rows: pa.Table, keys: Sequence[str]) -> list[str]:
     """Encode the versions of the keys that have both a deletion and a row, as one string or none."""
-    if not pc.any(rows["_deleted"]).as_py():
+    if not rows["_deleted"].to_numpy().any():
         return []
-    wanted = [*((name, "list") for name in _COLUMNS), ("_deleted", "count_distinct")]
-    groups = rows.group_by(keys, use_threads=False).aggregate(wanted)
-    groups = groups.filter(pc.equal(groups["_deleted_count_distinct"], 2))
-    if not len(groups):
-        return []
-    lists = [groups[f"{name}_list"].combine_chunks() for name in _COLUMNS]
-    columns = np.array([lists[0].value_parent_indices(), *(each.flatten() for each in lists)], np.int64)
-    return [b64encode(zlib.compress(np.diff(columns, prepend=0).astype("<i8").tobytes(), 1)).decode()]
+    at, is_boundary = sort_groups(rows, keys, [])
+    numbers = np.append(0, np.cumsum(is_boundary))
+    columns = np.array([numbers, *(rows[name].take(at) for name in ("_partition", "_offset", "_deleted"))], "<i8")
+    mixed = columns[:, np.isin(numbers, np.intersect1d(numbers[columns[3] == 1], numbers[columns[3] == 0]))]
+    return [b64encode(zlib.compress(np.diff(mixed, prepend=0).tobytes(), 1)).decode()] if mixed.size else []
 
 
 def decode(parts: Sequence[str]) -> Iterator[list[list[int]]]:

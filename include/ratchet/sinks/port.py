@@ -54,8 +54,6 @@ class Voted:
     revision: int = 0
     parts: tuple[Voted, ...] = ()
     """After a release, the commits that wrote the rows, oldest first."""
-    deletions: tuple[str, ...] | None = None
-    """An Upsert's `combined_deletions`, or None unless all its votes record them."""
 
     @property
     def columns(self) -> tuple[Column, ...] | None:

@@ -6,7 +6,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
-from ratchet import Condition, Json, Pipeline, Route, Topic, Upsert
+from ratchet import Append, Condition, Json, Pipeline, Route, Topic, Upsert
 from ratchet.errors import NotRevisable, ReplayLoss
 from ratchet.operate.deletion import record_keys
 from ratchet.operate.kept.deletion import prune_kept
@@ -183,6 +183,48 @@ def test_other_code_can_turn_a_kept_deletion_into_a_row(open_box):
     assert amounts(box) == [1] and not box.tables_with(ALICE) and box.verify() == []
 
 
+def moving(records: pa.Table):
+    """An amount of 7 also deletes the previous order."""
+    rows = cancelling(records)["latest"]
+    moved = rows.filter(pc.equal(rows["amount"], 7))
+    changes = {"id": pc.subtract(moved["id"], 1), "_deleted": pa.repeat(True, len(moved)), "_n": pc.add(moved["_n"], 1)}
+    deletions = pa.table({name: changes.get(name, moved[name]) for name in moved.column_names}).cast(rows.schema)
+    return {"latest": pa.concat_tables([rows, deletions])}
+
+
+@pytest.mark.parametrize(
+    ("kind", "options", "records"),
+    [
+        ("source key", {"transform": f"{__name__}:moving"}, [order(102, ALICE, 7), order(101, ALICE, 10)]),
+        ("changed key", {}, [order(1, ALICE, 2), order(101, ALICE, 9), order(101, ALICE, 10)]),
+    ],
+    ids=["record with two keys", "another record's key"],
+)
+def test_guessed_key_is_not_the_deleted_one(open_box, kind, options, records):
+    box = open_box(spec_with(kind, **options))
+    box.commit([order(101, BOB, 1)])
+    box.commit(records)
+    box.erase_records(customer=ALICE)
+    box.commit()
+    assert 1 not in amounts(box) and box.verify() == []
+
+
+def logging(records: pa.Table):
+    return cancelling(records) | {"orders": records}
+
+
+@pytest.mark.parametrize("columns", [FIELDS, f"{FIELDS}, note string"], ids=["same code", "other code"])
+def test_appended_row_of_a_kept_deletion_is_reported(open_box, columns):
+    sinks, transform = (SINKS["computed key"], Append("orders", columns=FIELDS)), f"{__name__}:logging"
+    box = open_box(spec_of(*sinks, transform=transform))
+    box.commit([order(1, ALICE, 9), order(1, BOB, 10), order(2, ALICE, 20)])
+    box.deploy(spec_of(*sinks, transform=transform, value=Json(columns)))
+    result = box.erase_records(customer=ALICE)
+    assert result.remaining == {"orders": 1}
+    box.follow(result.problems)
+    assert amounts(box) == [10] and not box.tables_with(ALICE)
+
+
 def test_gates_see_one_row_of_a_key(open_box):
     box = open_box(spec_with("source key", gates=[Condition("merged", "(select count(*) from latest) = 1")]))
     box.commit(HISTORIES["one transaction"][0])
@@ -206,6 +248,20 @@ def test_unrecorded_deletions_need_a_replay_first(open_box, kind, keep_records):
     assert amounts(box) == [] and box.verify() == []
 
 
+@pytest.mark.parametrize("history", ["one transaction", "overwritten row"])
+def test_advice_for_unrecorded_deletions_of_unknown_keys(open_box, history):
+    box = open_box(spec_with("computed key"))
+    for records in HISTORIES[history]:
+        box.commit(records)
+    forget_deletions(box)
+    assert "before you erase" in " ".join(box.erase_records(dry_run=True, customer=ALICE).warnings)
+    for txid, _ in enumerate(HISTORIES[history], 1):
+        box.replay(txid)
+    assert "before you erase" not in " ".join(box.erase_records(customer=ALICE).warnings)
+    box.commit()
+    assert amounts(box) == []
+
+
 @pytest.mark.parametrize(
     ("records", "expected"),
     [([order(2, ALICE, 9), order(2, ALICE, 10)], [1]), ([order(1, ALICE, 10)], [1])],
@@ -222,17 +278,18 @@ def test_unrecorded_deletions_that_cannot_matter(open_box, records, expected):
 
 
 def test_key_that_an_abandoned_replay_leaves_absent_is_reported(open_box):
-    box = open_box(spec_of(LATEST))
-    box.commit([order(1, BOB, 1)])
+    box = open_box(spec_of(LATEST, tombstones="delete"))
+    box.commit([order(1, BOB, 1), order(2, BOB, 2)])
+    box.commit([Record(None, key=2)])
     box.commit([order(1, ALICE, 5), order(2, ALICE, 5), order(3, BOB, 20)])
     box.commit([order(1, ALICE, 6), order(2, ALICE, 6)])
     box.erase_records(customer=ALICE)
-    replay.cancel_range(box.ledger, box.spec, 2, 2, *AUDIT)
+    replay.cancel_range(box.ledger, box.spec, 3, 3, *AUDIT)
     box.commit()
-    box.query("delete from ratchet.kept_chunks where txid = 2")
+    box.query("delete from ratchet.kept_chunks where txid = 3")
     prune_kept(box.ledger, box.spec, *AUDIT, only_damaged=True)
     unreplayable, absent = box.erase_records(customer=ALICE).problems
-    assert "transaction 2" in unreplayable and "latest lacks 1 key" in absent
+    assert "transaction 3" in unreplayable and "latest lacks 1 key" in absent
     assert absent.endswith("publish it again: _txid=1 _topic=shop _partition=0 _offset=0")
     box.commit([order(1, BOB, 1)])
     assert amounts(box) == [1, 20] and not box.tables_with(ALICE) and not box.pending() and box.verify() == []

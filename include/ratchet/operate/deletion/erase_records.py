@@ -99,7 +99,7 @@ def erase_records(
         coverage = _coverage(conn, search)
         findings = check.findings(coverage)
         _check_columns(spec.name, check.cleared_columns())
-        _check_deletions(spec.name, Txids.of(txid for each in findings for txid in check.unlisted_deletions(each)))
+        _check_deletions(spec.name, Txids.of(txid for each in findings for txid in check.unlisted_reverts(each)))
         plan = _plan(conn, search, tuple(key), coverage, findings)
     if dry_run:
         return preview(plan, search.by_txid()) if preview and plan.replays else plan

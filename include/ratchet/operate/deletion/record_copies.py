@@ -19,6 +19,7 @@ from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
 
 _BY_POSITION = "Erase the customer's by position"
+_DELETIONS = "The deltas keep their values too. If you erase one by position, any row that it hides returns"
 AFTER_COPY = "Repeat the erasure when `ratchet status` shows that the maintenance DAG has nothing left to copy"
 
 
@@ -51,7 +52,7 @@ def _unmatched(search: Search) -> Iterator[RemainingCopy]:
         (search.other_case, "other kept record", "whose value differs only in case", _BY_POSITION),
         (search.before, "kept change event", "with the value in the row before the change", _BY_POSITION),
         (search.replaced, "other kept record", "with the value in a field that a replaced format read", _BY_POSITION),
-        (search.needed_deletions, "kept deletion", "of a row that is not erased", "Erasing one restores that row"),
+        (search.needed_deletions, "kept deletion", "that may hide a row that is not erased", _DELETIONS),
     ):
         if sample.count:
             location = f"{counted(sample.count, noun)} {quality}"

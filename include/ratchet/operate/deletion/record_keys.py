@@ -14,22 +14,23 @@ from io import StringIO
 import numpy as np
 import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]
 import pyarrow.compute as pc
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
 from ratchet.errors import RatchetError
 from ratchet.ledger.records import kept
 from ratchet.ledger.records.record_erasures import Position
+from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.deletion.record_conditions import sql_text
 from ratchet.operate.deletion.record_formats import branch_of
 from ratchet.operate.deletion.record_matcher import mask_of
 from ratchet.operate.deletion.record_search import Location, Search
 from ratchet.operate.replays.schemas import endpoints_for
-from ratchet.protocol.revisions.applied import voted_of
+from ratchet.protocol.revisions.applied import are_applied, voted_of
+from ratchet.protocol.votes import vote_from_json
 from ratchet.sinks import combined_deletions
 from ratchet.sinks.encoding.forms import normalize
 from ratchet.sinks.first import First
-from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, POSITION, TXID
 from ratchet.sinks.upsert import Upsert
 from ratchet.source.kept import reader
@@ -45,6 +46,8 @@ Versioned = First | Upsert
 """A sink in which one of a key's rows hides the others."""
 TextRows = dict[str, list[str | None]]
 """Rows by column, as text."""
+ListedKey = list[tuple[Location, bool]]
+"""The records of a key, and whether each is a deletion."""
 _MAX_ROWS = 1_000
 """Of a batch with more rows of other records, only each key's winning row and winning deletion are returned."""
 
@@ -87,11 +90,15 @@ def recompute(conn: Connection, search: Search, sinks: Sequence[Versioned]) -> d
     return result
 
 
-def listed_versions(conn: Connection, pipeline: str, sink: Sink, txid: int) -> Iterator[list[tuple[Location, bool]]]:
-    """Yield the records of each key in a transaction's `combined_deletions`, and whether they are deletions."""
-    if committed := voted_of(conn, pipeline, sink, txid):
-        for key in combined_deletions.decode(committed.deletions or ()):
-            yield [(Location(txid, partition, offset), bool(deleted)) for _, partition, offset, deleted in key]
+def listed_versions(conn: Connection, pipeline: str, sink: Versioned, txid: int) -> list[ListedKey] | None:
+    """Return a transaction's `combined_deletions`, or None if its votes lack them."""
+    committed, t, s = voted_of(conn, pipeline, sink, txid), transactions.c, slices.c
+    revisions = [each.revision for each in committed.parts or [committed]] if committed and committed.applied else []
+    same_epoch = s.pipeline == t.pipeline, s.txid == t.txid, s.epoch == t.epoch
+    query = select(s.sinks[sink.name]).where(*same_epoch, *are_applied(pipeline, txid, txid), t.revision.in_(revisions))
+    lists = [vote_from_json(each).deletions for each in conn.scalars(query) if each and each["rows"]]
+    keys = (key for each in lists for key in combined_deletions.decode(each or ()))
+    return None if None in lists else [[(Location(txid, *row[1:3]), bool(row[3])) for row in key] for key in keys]
 
 
 def _rows(
@@ -104,7 +111,7 @@ def _rows(
         intake = replace(Intake.of(spec, topics, servers, None), was_committed=True)
         txn_time = read_transaction(conn, spec.name, txid).txn_time
         deletions = {
-            sink.name: {at for key in listed_versions(conn, spec.name, sink, txid) for at, flag in key if flag}
+            sink.name: {at for key in listed_versions(conn, spec.name, sink, txid) or () for at, flag in key if flag}
             for sink in sinks
         }
         for opened in intake.decode(_records(conn, spec.name, txid, positions, matching=matching)):

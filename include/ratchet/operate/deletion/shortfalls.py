@@ -47,11 +47,10 @@ class Shortfalls:
             yield from self._remaining(each)
             yield from map(self._renamed, each.renamed)
             if each.absent:
-                records = (row.reference for row in each.absent[:_EXAMPLES] if isinstance(row.reference, Location))
                 yield (
                     f"{each.sink.name} lacks {counted(len(each.absent), 'key')} that only a replay could have reverted "
                     "to an earlier row. If that row is current and another person's, publish it again: "
-                    f"{'; '.join(at.describe(self.search.line.topics) for at in records)}"
+                    f"{'; '.join(at.describe(self.search.line.topics) for at in each.absent[:_EXAMPLES])}"
                 )
             if each.shared and self._may_be_own(each):
                 yield self._shared(each)
@@ -64,10 +63,11 @@ class Shortfalls:
                 f"no replay reaches {spans(self.coverage.unreachable)}, and these conditions cannot search "
                 f"{unchecked}. Check those rows yourself"
             )
-        if unknown := ", ".join(each.sink.name for each in self.findings if each.lacks_keys):
+        for each in (each for each in self.findings if each.lacks_keys and search.matches):
+            advice = f", or deleted. If the transform deletes rows, replay {spans(each.unlisted)} before you erase"
             yield (
-                f"the command cannot compute the keys of {unknown}, so a key may revert to a row that the customer has "
-                "overwritten in the same transaction. Preview that with --dry-run"
+                f"the command cannot compute the keys of {each.sink.name}, so a key may revert to a row that the "
+                f"customer has overwritten in the same transaction{advice if each.unlisted else ''}"
             )
         if doubtful := sum(each.count for each in (search.other_case, search.before, search.replaced)):
             yield f"{counted(doubtful, 'other kept record')} may be the customer's; see the remaining copies"

@@ -6,8 +6,10 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, Table, Text, cast, func, select
@@ -68,7 +70,9 @@ class Findings:
     """The rows that have the values in columns that the transform has added."""
     lacks_keys: bool = False
     """The versions that the deltas lack are unknown."""
-    absent: list[Row] = field(default_factory=list[Row])
+    unlisted: Txids = field(default_factory=Txids)
+    """The transactions whose deletions are neither listed in their votes nor recomputed."""
+    absent: list[Location] = field(default_factory=list[Location])
     """The last row of each key that an erased record hides for good, because its replay was given up."""
 
 
@@ -111,31 +115,31 @@ class SinkCheck:
                         result.setdefault(f"{sink.name}.{column}", []).append(txid)
         return result
 
-    def _needed(self) -> Iterator[Location]:
-        for sink in (each for each in self._versioned if each.takes_deletions and self._search.matches):
-            is_guessed = bool(isinstance(sink, Upsert) and sink.order and self._recomputed[sink.name].guessed)
-            traced, unshared = set[Location](), set[Location]()
-            for _, versions in self._versions(sink, sa.false()):
-                yield from key_versions.needed_deletions(versions, self._is_erased, is_order_guessed=is_guessed)
-                # A key without a stored version was guessed wrongly.
-                if stored := [each.at for each in versions if each.is_stored]:
-                    traced.update(each.at for each in versions if each.is_recomputed)
-                    unshared.update(() if key_versions.surviving_rows(versions, self._is_erased) else stored)
-            for txid in self._search.by_txid():
-                for key in record_keys.listed_versions(self._conn, self._spec.name, sink, txid):
-                    rows = [at for at, is_deletion in key if not is_deletion]
-                    if unshared.isdisjoint(at for at, _ in key) or not all(map(self._is_erased, rows)):
-                        yield from (at for at, flag in key if flag and self._is_erased(at) and at not in traced)
-
-    def unlisted_deletions(self, findings: Findings) -> Txids:
+    def unlisted_reverts(self, findings: Findings) -> Txids:
         """Return the transactions in which an unknown deletion may hide the row to which a key would revert."""
-        sink, conn, name = findings.sink, self._conn, self._spec.name
-        if not (findings.reverted and isinstance(sink, Upsert) and self._search.conditions.offset is None):
+        if not (findings.reverted and isinstance(findings.sink, Upsert) and self._search.conditions.offset is None):
             return Txids()
-        guessed = set(filter(self._is_erased, self._recomputed[sink.name].guessed))
-        stored = conn.execute(at_locations(select(*sink.delta.c[LOCATION]), guessed))
-        commits = (voted_of(conn, name, sink, txid) for txid in {at.txid for at in guessed - set(map(tuple, stored))})
-        return Txids.of(each.txid for each in commits if each and each.deletions is None)
+        guessed = set(filter(self._is_erased, self._recomputed[findings.sink.name].guessed))
+        stored = self._conn.execute(at_locations(select(*findings.sink.delta.c[LOCATION]), guessed))
+        return findings.unlisted & Txids.of(at.txid for at in guessed - set(map(tuple, stored)))
+
+    def _needed(self) -> Iterator[Location]:
+        for sink in (each for each in self._versioned if isinstance(each, Upsert) and self._search.matches):
+            is_guessed = bool(sink.order and self._recomputed[sink.name].guessed)
+            stored, recomputed, shared = defaultdict[object, set[Key]](set), set[tuple[Location, Key]](), set[Key]()
+            for key, versions in self._versions(sink, sa.false()):
+                yield from key_versions.needed_deletions(versions, self._is_erased, is_order_guessed=is_guessed)
+                for each in (each for each in versions if each.is_stored):
+                    stored[each.at, each.is_deletion].add(key)
+                recomputed.update((each.at, key) for each in versions if each.is_recomputed)
+                shared.update([key] if key_versions.surviving_rows(versions, self._is_erased) else [])
+            # The loop above has not seen a listed deletion whose key is unknown or was guessed wrongly.
+            for txid in self._search.by_txid():
+                for listed in record_keys.listed_versions(self._conn, self._spec.name, sink, txid) or ():
+                    keys = {key for each in listed for key in stored.get(each, ())}
+                    if not keys or keys & shared or not all(flag or self._is_erased(at) for at, flag in listed):
+                        erased = (at for at, flag in listed if flag and self._is_erased(at))
+                        yield from (at for at in erased if all((at, key) not in recomputed for key in keys))
 
     def _is_erased(self, at: Location) -> bool:
         return (at in self._search.matches or at in self._earlier) and at.txid in self._coverage.replayed
@@ -165,6 +169,9 @@ class SinkCheck:
         result = Findings(sink, tuple(values))
         if isinstance(sink, Versioned):
             result.lacks_keys = self._recomputed[sink.name].lacks_keys
+            guessed = {at.txid for at in self._recomputed[sink.name].guessed if sink.takes_deletions}
+            listed = partial(record_keys.listed_versions, self._conn, self._spec.name, sink)
+            result.unlisted = Txids.of(txid for txid in guessed if listed(txid) is None)
             state = self._conn, self._spec, self._search.line
             skipped = {txid for txid in self._coverage.to_queue if sink.name in sink_gaps.skipped_sinks(*state, txid)}
             for key, versions in self._versions(sink, _has_values(sink.delta, values)):
@@ -198,7 +205,7 @@ class SinkCheck:
         table, name = sink.rows_table, self._spec.name
         query = select(*table.c[LOCATION]).where(table.c._txid <= self._search.line.head, *sink.mine(table, name))
         rows = {Location(*row) for row in self._conn.execute(query.where(_has_values(table, values)))}
-        rows = {at for at in rows if at.txid not in ignored and not self._is_erased(at)}
+        rows = {at for at in rows if (at.txid not in ignored or at in self._selected) and not self._is_erased(at)}
         if staying := [at for at in self._selected | self._earlier if at.txid in self._coverage.unreplayable]:
             rows.update(Location(*row) for row in existing(self._conn, name, sink, staying))
         return [Row(at.txid, at) for at in sorted(rows)]
@@ -233,8 +240,9 @@ class SinkCheck:
             result.hidden.append(Row(stored.at.txid, stored.at, key))
         if others and any(each.at in self._selected for each in versions):
             result.shared.append(Row(others[0].at.txid, others[0].at, key))
-        if others and winner and winner.is_deletion and winner.at in self._earlier:
-            result.absent.append(Row(others[0].at.txid, others[0].at, key))
+        successor = next((each for each in staying if each.at not in self._earlier), None)
+        if successor in others[:1] and successor and winner and winner.is_deletion and winner.at in self._earlier:
+            result.absent.append(successor.at)
         visible = next((each for each in versions if each.is_stored), None)
         if winner and visible and not winner.is_deletion:
             result.reverted += visible.at in self._selected and self._is_erased(visible.at)

@@ -9,7 +9,7 @@ from functools import lru_cache, partial
 from itertools import groupby
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Executable, Row, Select, bindparam, func, select
+from sqlalchemy import ColumnElement, Connection, Executable, Row, Select, bindparam, func, select, text
 
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Line, Transaction
@@ -74,7 +74,8 @@ def voted(
     t, s = transactions.c, slices.c
     # A correlated subquery, because a join might scan all of the pipeline's slices.
     same_epoch = (s.pipeline == t.pipeline, s.txid == t.txid, s.epoch == t.epoch, s.voted_at.is_not(None))
-    votes = select(func.jsonb_agg(s.sinks[sink.name])).where(*same_epoch).scalar_subquery()
+    # An Upsert's list of deletions can be large.
+    votes = select(func.jsonb_agg(s.sinks[sink.name].op("-")(text("'deletions'")))).where(*same_epoch).scalar_subquery()
     query = select(t.txid, t.revision, t.releases, t.applied[sink.name].label("applied"), votes.label("votes"))
     query = query.where(*are_applied(pipeline, first, last)).order_by(t.txid, t.revision)
     query = query if before is None else query.where(t.committed_at < before)
@@ -97,12 +98,7 @@ def _sum(txid: int, newest_first: Sequence[Row[*tuple[Any, ...]]], renamed: Sequ
     if len(parts) == 1:
         return parts[0]
     rows, checksum = sum(part.rows for part in parts), sum(part.checksum for part in parts) % MODULUS
-    whole = replace(parts[-1], rows=rows, checksum=checksum, parts=tuple(part for part in parts if part.rows > 0))
-    return replace(whole, deletions=_joined([part.deletions for part in parts]))
-
-
-def _joined(lists: Sequence[tuple[str, ...] | None]) -> tuple[str, ...] | None:
-    return None if None in lists else tuple(item for each in lists for item in each or ())
+    return replace(parts[-1], rows=rows, checksum=checksum, parts=tuple(part for part in parts if part.rows > 0))
 
 
 def _part(txid: int, row: Row[*tuple[Any, ...]], renamed: Sequence[Rename]) -> Voted:
@@ -114,5 +110,4 @@ def _part(txid: int, row: Row[*tuple[Any, ...]], renamed: Sequence[Rename]) -> V
     if removed:
         rows, checksum = rows - removed["rows"], checksum - int(removed["checksum"])
     names = partial(renames.current_name, renames=renamed[int(applied.get("renames", 0)) :])
-    deletions = _joined([vote.deletions for vote in votes if vote.rows])
-    return Voted(txid, rows, checksum % MODULUS, row.applied, names, row.revision, deletions=deletions)
+    return Voted(txid, rows, checksum % MODULUS, row.applied, names, row.revision)
