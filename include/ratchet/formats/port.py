@@ -125,6 +125,16 @@ class BuiltInFormat(Format, FormatOptions, ABC, frozen=True):
         return with_options(self, columns, is_key=use.part == "key")
 
 
+class RegistryFormat(BuiltInFormat, ABC, frozen=True):
+    """A format with a `registry` field. Each subclass declares it, because the order of fields affects the hash."""
+
+    reads_earlier_names: ClassVar[bool] = True
+
+    @property
+    def connections(self) -> tuple[str, ...]:
+        return () if (registry := vars(self)["registry"]) is None else (registry,)
+
+
 class TooManyRows(Exception):
     """A value has more than `Use.max_rows` rows."""
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 import warnings
-from typing import ClassVar, Literal
+from typing import Literal
 
 from pydantic import field_validator, model_validator
 
 from ratchet.errors import SpecError
 from ratchet.formats.avro.schema import reader_of, schema_of
 from ratchet.formats.binary import InvalidSchema
-from ratchet.formats.port import BuiltInFormat, Decoder, Use
+from ratchet.formats.port import Decoder, RegistryFormat, Use
 from ratchet.spec.project import schema_file, spec_package
 from ratchet.spec.unwrap import FRAMINGS
 
@@ -21,13 +21,12 @@ _FILE = ".avsc"
 warnings.filterwarnings("ignore", 'Field name "schema" in "Avro" shadows', UserWarning)
 
 
-class Avro(BuiltInFormat, frozen=True):
+class Avro(RegistryFormat, frozen=True):
     """Each value is one Avro record in the binary encoding. Undeclared fields are ignored.
 
     If the schema is not a record, declare a single column, which receives the whole value.
     """
 
-    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["avro"] = "avro"
     schema: str | None = None  # pyright: ignore[reportIncompatibleMethodOverride]
     """The schema as JSON, or the name of a file in the spec package, such as `"orders.avsc"`. Without `registry` this
@@ -71,10 +70,6 @@ class Avro(BuiltInFormat, frozen=True):
                     f"'{step}:ID'. Without unwrap, `ratchet preview` shows the id"
                 )
         return self
-
-    @property
-    def connections(self) -> tuple[str, ...]:
-        return () if self.registry is None else (self.registry,)
 
     @property
     def one_row(self) -> bool:

@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-from typing import ClassVar, Literal
+from typing import Literal
 
 from pydantic import Field, field_validator, model_validator
 
 from ratchet.formats.connect.config import PLACEHOLDER, Binaries, Decimals, Infinity, Settings, Times
 from ratchet.formats.document import check_document, document_columns, with_document_path
-from ratchet.formats.port import BuiltInFormat, Decoder, Use
+from ratchet.formats.port import Decoder, RegistryFormat, Use
 from ratchet.spec.columns import Column
 from ratchet.spec.declaration import optional_column_list
 
 
-class KafkaConnect(BuiltInFormat, frozen=True):
+class KafkaConnect(RegistryFormat, frozen=True):
     """Records written by a Kafka Connect converter: JSON with or without an embedded schema, or Avro with a registry.
 
     Use it for JDBC sources, for change events flattened by `ExtractNewRecordState`, and for Debezium's keys.
     """
 
-    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["kafka_connect"] = "kafka_connect"
     columns: str = Field(default="", kw_only=False)
     """The declared columns. Omit them in a value if the Kafka key has all columns of the source table."""
@@ -57,10 +56,6 @@ class KafkaConnect(BuiltInFormat, frozen=True):
     @property
     def fields(self) -> tuple[Column, ...]:
         return (*super().fields, *document_columns(self.document))
-
-    @property
-    def connections(self) -> tuple[str, ...]:
-        return () if self.registry is None else (self.registry,)
 
     @property
     def deletes(self) -> bool:

@@ -2,25 +2,24 @@
 
 from __future__ import annotations
 
-from typing import ClassVar, Literal
+from typing import Literal
 
 from pydantic import Field, field_validator, model_validator
 
 from ratchet.formats.connect.config import PLACEHOLDER, Binaries, Decimals, Infinity, Settings, Times
 from ratchet.formats.document import check_document, document_columns, with_document_path
-from ratchet.formats.port import BuiltInFormat, Decoder, Use
+from ratchet.formats.port import Decoder, RegistryFormat, Use
 from ratchet.spec.columns import Column, FieldPath, parse_columns
 from ratchet.spec.declaration import optional_column_list
 
 
-class Debezium(BuiltInFormat, frozen=True):
+class Debezium(RegistryFormat, frozen=True):
     """Each value is a Debezium change event: JSON with or without an embedded schema, or Avro with a schema registry.
 
     Inserts, updates and snapshot reads produce the `after` row. A delete event deletes the `before` row. Tombstones and
     message events produce no row. A truncate event becomes a dead letter.
     """
 
-    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["debezium"] = "debezium"
     columns: str = Field(default="", kw_only=False)
     """The declared columns. Omit them in a value if the Kafka key has all columns of the source table."""
@@ -93,10 +92,6 @@ class Debezium(BuiltInFormat, frozen=True):
     @property
     def row_columns(self) -> tuple[Column, ...]:
         return self.changing
-
-    @property
-    def connections(self) -> tuple[str, ...]:
-        return () if self.registry is None else (self.registry,)
 
     @property
     def deletes(self) -> bool:

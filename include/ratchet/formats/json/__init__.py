@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from typing import ClassVar, Literal
+from typing import Literal
 
 from pydantic import model_validator
 
 from ratchet.formats.document import check_document, document_columns, with_document_path
-from ratchet.formats.port import BuiltInFormat, Decoder, Use
+from ratchet.formats.port import Decoder, RegistryFormat, Use
 from ratchet.spec.columns import Column
 
 
-class Json(BuiltInFormat, frozen=True):
+class Json(RegistryFormat, frozen=True):
     """Each value is JSON in UTF-8."""
 
-    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["json"] = "json"
     rows: Literal["object", "array"] = "object"
     """With `"object"`, each value is one object and produces one row. With `"array"`, each value is an array of
@@ -42,10 +41,6 @@ class Json(BuiltInFormat, frozen=True):
     @property
     def fields(self) -> tuple[Column, ...]:
         return (*super().fields, *document_columns(self.document))
-
-    @property
-    def connections(self) -> tuple[str, ...]:
-        return () if self.registry is None else (self.registry,)
 
     @property
     def one_row(self) -> bool:

@@ -9,7 +9,7 @@ from typing import ClassVar, Literal
 from pydantic import field_validator, model_validator
 
 from ratchet.formats.binary import InvalidSchema
-from ratchet.formats.port import BuiltInFormat, Decoder, Use
+from ratchet.formats.port import Decoder, RegistryFormat, Use
 from ratchet.formats.protobuf.routes import UnresolvedPath, route_of
 from ratchet.formats.protobuf.schema import from_file, from_text, schema_of
 from ratchet.spec.columns import FieldPath
@@ -22,11 +22,10 @@ _NO_NAME = re.compile(r"[;{\s]")
 warnings.filterwarnings("ignore", 'Field name "schema" in "Protobuf" shadows', UserWarning)
 
 
-class Protobuf(BuiltInFormat, frozen=True):
+class Protobuf(RegistryFormat, frozen=True):
     """Each value is one Protobuf message. Undeclared and unknown fields are ignored."""
 
     ratchet_extra: ClassVar[str | None] = "protobuf"
-    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["protobuf"] = "protobuf"
     schema: str | None = None  # pyright: ignore[reportIncompatibleMethodOverride]
     """The text of a .proto file, or the name of a file in the spec package: either a source file such as
@@ -78,10 +77,6 @@ class Protobuf(BuiltInFormat, frozen=True):
                         "number, or else keep both fields in the schema"
                     )
         return self
-
-    @property
-    def connections(self) -> tuple[str, ...]:
-        return () if self.registry is None else (self.registry,)
 
     @property
     def one_row(self) -> bool:

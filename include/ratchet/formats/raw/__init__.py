@@ -12,7 +12,21 @@ from ratchet.spec.source import WHOLE, Location
 from ratchet.spec.types import Binary
 
 
-class Text(BuiltInFormat, frozen=True):
+class _WholeValue(BuiltInFormat, frozen=True):
+    @property
+    def one_row(self) -> bool:
+        return True
+
+    def locate_field(self, column: Column, path: FieldPath) -> Location:
+        return WHOLE
+
+    def decoder(self, use: Use) -> Decoder:
+        from ratchet.formats.raw.decoder import RawDecoder
+
+        return RawDecoder(self._for_decoder(self.written, use))
+
+
+class Text(_WholeValue, frozen=True):
     """Each value is UTF-8 text, parsed as a single column.
 
     Examples are `Text("line string")` and `Text("degrees double")`.
@@ -27,20 +41,8 @@ class Text(BuiltInFormat, frozen=True):
             raise ValueError('Text cannot read a binary column. Use Bytes("payload binary")')
         return columns
 
-    @property
-    def one_row(self) -> bool:
-        return True
 
-    def locate_field(self, column: Column, path: FieldPath) -> Location:
-        return WHOLE
-
-    def decoder(self, use: Use) -> Decoder:
-        from ratchet.formats.raw.decoder import RawDecoder
-
-        return RawDecoder(self._for_decoder(self.written, use))
-
-
-class Bytes(BuiltInFormat, frozen=True):
+class Bytes(_WholeValue, frozen=True):
     """Each value is copied unchanged to a single column, as in `Bytes("payload binary")`. Any bytes are valid."""
 
     kind: Literal["bytes"] = "bytes"
@@ -51,18 +53,6 @@ class Bytes(BuiltInFormat, frozen=True):
         if not isinstance(_value_column(columns, 'Bytes("payload binary")').type, Binary):
             raise ValueError('Bytes requires a binary column. Declare one, or use Text("line string")')
         return columns
-
-    @property
-    def one_row(self) -> bool:
-        return True
-
-    def locate_field(self, column: Column, path: FieldPath) -> Location:
-        return WHOLE
-
-    def decoder(self, use: Use) -> Decoder:
-        from ratchet.formats.raw.decoder import RawDecoder
-
-        return RawDecoder(self._for_decoder(self.written, use))
 
 
 def _value_column(columns: str, example: str) -> Column:
