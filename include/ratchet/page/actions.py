@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, replace
 from functools import partial
 from hashlib import sha256
-from typing import Any, Self
+from typing import Any, Protocol, Self
 
 from fastapi import APIRouter, Request
 from fastapi.responses import JSONResponse
@@ -127,21 +127,13 @@ def retry(request: Request, dag_id: str, user: User, body: OfHalt) -> JSONRespon
 @router.post("/abort")
 def abort(request: Request, dag_id: str, user: User, body: OfTransaction) -> JSONResponse:
     """Discard a transaction's staged output. The next run retries it."""
-
-    def act(ledger: Ledger, spec: Pipeline, reason: str, who: str, dry_run: bool) -> Outcome:
-        return actions.abort(ledger, spec, body.txid, reason, who, dry_run=dry_run)
-
-    return _perform(request, dag_id, user.get_name(), body, act)
+    return _perform(request, dag_id, user.get_name(), body, partial(actions.abort, txid=body.txid))
 
 
 @router.post("/void")
 def void(request: Request, dag_id: str, user: User, body: OfTransaction) -> JSONResponse:
     """Skip a transaction and its records."""
-
-    def act(ledger: Ledger, spec: Pipeline, reason: str, who: str, dry_run: bool) -> Outcome:
-        return actions.void(ledger, spec, body.txid, reason, who, dry_run=dry_run)
-
-    return _perform(request, dag_id, user.get_name(), body, act)
+    return _perform(request, dag_id, user.get_name(), body, partial(actions.void, txid=body.txid))
 
 
 @router.post("/accept-loss")
@@ -222,41 +214,27 @@ def _selection(spec: Pipeline, body: OfReplay, baseline: replays.Baseline) -> re
 @router.post("/cancel-replay")
 def cancel_replay(request: Request, dag_id: str, user: User, body: OfRange) -> JSONResponse:
     """Cancel queued revisions that have not started, and dismiss those that were given up."""
-
-    def act(ledger: Ledger, spec: Pipeline, reason: str, who: str, dry_run: bool) -> replay.Asked:
-        return replay.cancel_range(ledger, spec, body.first, body.last, reason, who, dry_run=dry_run)
-
+    act = partial(replay.cancel_range, first=body.first, last=body.last)
     return _perform(request, dag_id, user.get_name(), body, act)
 
 
 @router.post("/release")
 def ask_for_release(request: Request, dag_id: str, user: User, body: OfRelease) -> JSONResponse:
     """Queue a release of dead letters. `ratchet release --dry-run` shows how many would fail again."""
-
-    def act(ledger: Ledger, spec: Pipeline, reason: str, who: str, dry_run: bool) -> release.Released:
-        return release.ask(ledger, spec, body.first, body.last, body.error, reason, who, dry_run=dry_run)
-
+    act = partial(release.ask, first=body.first, last=body.last, errors=body.error)
     return _perform(request, dag_id, user.get_name(), body, act)
 
 
 @router.post("/pause-at")
 def pause_at(request: Request, dag_id: str, user: User, body: OfPause) -> JSONResponse:
     """Pause the pipeline after a transaction."""
-
-    def act(ledger: Ledger, spec: Pipeline, reason: str, who: str, dry_run: bool) -> Outcome:
-        return pauses.pause_at(ledger, spec, body.txid, reason, who, dry_run=dry_run)
-
-    return _perform(request, dag_id, user.get_name(), body, act)
+    return _perform(request, dag_id, user.get_name(), body, partial(pauses.pause_at, txid=body.txid))
 
 
 @router.post("/resume")
 def resume(request: Request, dag_id: str, user: User, body: Move) -> JSONResponse:
     """Resume a paused pipeline."""
-
-    def act(ledger: Ledger, spec: Pipeline, reason: str, who: str, dry_run: bool) -> Outcome:
-        return pauses.resume(ledger, spec, reason, who, dry_run=dry_run)
-
-    return _perform(request, dag_id, user.get_name(), body, act)
+    return _perform(request, dag_id, user.get_name(), body, pauses.resume)
 
 
 @router.post("/detach")
@@ -269,8 +247,10 @@ def detach(request: Request, dag_id: str, user: User, body: OfDestination) -> JS
     return _perform(request, dag_id, user.get_name(), body, act)
 
 
-Act = Callable[[Ledger, Pipeline, str, str, bool], ActionResult]
-"""Performs an action, given the ledger, spec, reason, user name and dry-run flag."""
+class Act(Protocol):
+    def __call__(self, ledger: Ledger, spec: Pipeline, /, *, reason: str, who: str, dry_run: bool) -> ActionResult: ...
+
+
 PreviewDetails = Callable[[Ledger, Pipeline, ActionResult], tuple[list[str], list[str]]]
 """Returns extra lines for a dry run: those for `said` and those for `summary`."""
 
@@ -280,12 +260,12 @@ def _perform(
 ) -> JSONResponse:
     """Preview the action, then apply it if requested and if its effect matches the confirmed one."""
     spec, ledger, reason = _prepare(request, dag_id, body)
-    preview = act(ledger, spec, reason, who, True)
+    preview = act(ledger, spec, reason=reason, who=who, dry_run=True)
     confirm = _digest(spec, body, _effect(ledger, preview))
     if body.dry_run:
         return _respond(preview, confirm, *details(ledger, spec, preview))
     _check_confirmed(spec, body, confirm)
-    return _respond(act(ledger, spec, reason, who, False), None)
+    return _respond(act(ledger, spec, reason=reason, who=who, dry_run=False), None)
 
 
 def _prepare(request: Request, dag_id: str, body: Move) -> tuple[Pipeline, Ledger, str]:

@@ -13,6 +13,7 @@ from dataclasses import replace
 from sqlalchemy import Connection, Text, cast, exists, select, update
 
 from ratchet.ledger import gaps
+from ratchet.ledger.destination_gaps import txids_of
 from ratchet.ledger.gaps import Acceptance, Gap, GapCause
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import pipelines
@@ -53,14 +54,14 @@ def recorded(conn: Connection, lines: Mapping[str, Line]) -> dict[str, list[Gap]
 def missing_txids(conn: Connection, spec: Pipeline, line: Line, *, with_accepted: bool = True) -> dict[str, Txids]:
     """Return the committed transactions that each incomplete sink lacks, in the spec's order."""
     added = [gap for gap in current(conn, spec, line) if is_added(gap) and (with_accepted or not gap.accepted)]
-    return {name: txids for name in _names(spec) if (txids := _union(gap for gap in added if gap.sink == name))}
+    return {name: txids for name in _names(spec) if (txids := txids_of(gap for gap in added if gap.sink == name))}
 
 
 def received(conn: Connection, line: Line, sink: str, first: int) -> Txids:
     """Return the transactions from `first` on, including pruned ones, that a current or removed sink has in full."""
     stored, ranges = gaps.of_sinks(conn, line.pipeline), line.sinks[sink]
     covered = _committed(line, stored) if ranges is None else Txids.from_ranges((a, b) for a, b in ranges)
-    return (covered & Txids.between(first, line.head)) - _union(gap for gap in stored if gap.sink == sink)
+    return (covered & Txids.between(first, line.head)) - txids_of(gap for gap in stored if gap.sink == sink)
 
 
 def is_added(gap: Gap) -> bool:
@@ -200,14 +201,14 @@ def _unrecorded(conn: Connection, spec: Pipeline, line: Line, stored: list[Gap])
     if not (added and line.head):
         return []
     first, committed, result = first_txids(conn, spec), _committed(line, stored), list[Gap]()
-    unknown = _union(gap for gap in stored if gap.cause is GapCause.UNKNOWN and gap.destination is None)
+    unknown = txids_of(gap for gap in stored if gap.cause is GapCause.UNKNOWN and gap.destination is None)
     for name in added:
         relevant = committed & Txids.between(int(min(first.get(name, 1), line.turn)), line.head)
         covered = relevant & Txids.from_ranges((a, b) for a, b in line.sinks.get(name) or ())
         own = [gap for gap in stored if is_added(gap) and gap.sink == name]
-        if missing := relevant - covered - _union(own):
+        if missing := relevant - covered - txids_of(own):
             gap = next((each for each in own if not each.accepted), Gap(spec.name, GapCause.ADDED, missing, name))
-            gap, present = replace(gap, txids=gap.txids | missing), covered - _union(own) - unknown
+            gap, present = replace(gap, txids=gap.txids | missing), covered - txids_of(own) - unknown
             result.append(_as_partial(spec, gap) if present and present.first < missing.last else gap)
     return result
 
@@ -218,12 +219,8 @@ def _as_partial(spec: Pipeline, gap: Gap) -> Gap:
 
 
 def _committed(line: Line, stored: Iterable[Gap]) -> Txids:
-    voided = _union(gap for gap in stored if gap.cause is GapCause.VOIDED or _VOIDED in gap.detail)
+    voided = txids_of(gap for gap in stored if gap.cause is GapCause.VOIDED or _VOIDED in gap.detail)
     return Txids.between(1, line.head) - voided
-
-
-def _union(selected: Iterable[Gap]) -> Txids:
-    return Txids.from_ranges(each for gap in selected for each in gap.txids.ranges)
 
 
 def _of_declared(stored: Iterable[Gap], names: Collection[str]) -> list[Gap]:
