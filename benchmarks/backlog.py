@@ -9,7 +9,6 @@ import io
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import cached_property
 from itertools import chain
 from typing import Literal
 
@@ -23,8 +22,6 @@ from benchmarks.workloads import wide
 from ratchet import Avro, Json
 from ratchet.errors import StackError, UnknownTopic
 from ratchet.formats.port import Format
-from ratchet.ledger.work import OffsetRange
-from ratchet.protocol.plan import plan
 from ratchet.source.kafka import Kafka
 
 COLUMNS = "id bigint, account string, amount double, score int, kind string"
@@ -96,47 +93,12 @@ class Backlog:
             raise StackError(
                 f"{self.part:,} records are no whole number of transactions, or not to be divided by {self.partitions}"
             )
+        if ensure_topic(self.kafka, self.topic, self.partitions):
+            self.append_to(self.topic)
         with Kafka(self.kafka) as client:
-            try:
-                client.offsets(self.topic)
-            except UnknownTopic:
-                create_topic(self.kafka, self.topic, self.partitions)
-                self.append_to(self.topic)
             held = sum(client.offsets(self.topic).stable.values())
         if held != self.records:
             raise StackError(f"topic {self.topic} holds {held:,} records, not {self.records:,}; delete it")
-
-    @cached_property
-    def plans(self) -> list[list[OffsetRange]]:
-        """The ranges of each transaction, as begin plans them one after the other."""
-        with Kafka(self.kafka) as client:
-            offsets = client.offsets(self.topic)
-        found: list[list[OffsetRange]] = []
-        previous: dict[int, int] = {}
-        while ranges := plan(previous, offsets, self.cap):
-            found.append(ranges)
-            previous |= {r.partition: r.until_offset for r in ranges}
-        return found
-
-    @cached_property
-    def ids(self) -> np.ndarray:
-        """The id of each record."""
-        return self.ids_at(np.arange(self.records))
-
-    @cached_property
-    def scores(self) -> np.ndarray:
-        """The score of each record: the same whenever its id comes."""
-        return self.scores_of(self.ids)
-
-    @cached_property
-    def cents(self) -> np.ndarray:
-        """A hundred times the amount of each record."""
-        return self.fields(np.arange(self.records))[2]
-
-    @cached_property
-    def accounts(self) -> np.ndarray:
-        """The number of each record's account."""
-        return self.fields(np.arange(self.records))[1]
 
     def ids_at(self, numbers: np.ndarray) -> np.ndarray:
         return _FIRST_ID + numbers % self.part
@@ -163,23 +125,21 @@ class Backlog:
     def _values(self, numbers: np.ndarray) -> pa.Array:
         if self.form == "wide":
             return wide.Orders(numbers).to_json()
-        if self.form == "avro":
-            return pa.array([self._avro_value(n) for n in numbers.tolist()])
         ids, accounts, cents, scores = self.fields(numbers)
+        if self.form == "avro":
+            return pa.array(map(_avro_value, ids.tolist(), accounts.tolist(), cents.tolist(), scores.tolist()))
         digits = (ids, 10_000 + accounts, cents // 100, cents // 10 % 10, cents % 10, scores)
         labels = ('{"id":', ',"account":"a-', '","amount":', ".", "", ',"score":')
         parts = chain.from_iterable(zip(labels, (pa.array(of).cast(pa.string()) for of in digits), strict=True))
         kinds = pa.array(KINDS).take(ids % len(KINDS))
         return wide.concat(*parts, ',"kind":"', kinds, '"}')
 
-    def _avro_value(self, n: int) -> bytes:
-        number = _FIRST_ID + n % self.part
-        cents = 100_000 + n * 31 % 900_000
-        written = io.BytesIO()
-        words = f"a-{10_000 + number * 919 % ACCOUNTS}", KINDS[number % len(KINDS)]
-        cells = {"id": number, "account": words[0], "amount": cents / 100, "kind": words[1]}
-        schemaless_writer(written, _PARSED, {**cells, "score": 100 + number % 900})
-        return written.getvalue()
+
+def _avro_value(id_: int, number: int, cents: int, score: int) -> bytes:
+    written, kind = io.BytesIO(), KINDS[id_ % len(KINDS)]
+    cells = {"id": id_, "account": account(number), "amount": cents / 100, "score": score, "kind": kind}
+    schemaless_writer(written, _PARSED, cells)
+    return written.getvalue()
 
 
 def account(number: int) -> str:
@@ -194,27 +154,28 @@ def create_topic(kafka: Mapping[str, str], topic: str, partitions: int) -> None:
         client.admin.create_topics({topic: wanted}, wait_for_metadata=True)
 
 
-def produce(
-    kafka: Mapping[str, str],
-    topic: str,
-    values: Iterable[tuple[int, bytes]],
-    partitions: int,
-    settings: Mapping[str, object] | None = None,
-) -> None:
-    """Make a topic that keeps these (partition, value) for ever, in batches as large as producers send."""
-    create_topic(kafka, topic, partitions)
+def ensure_topic(kafka: Mapping[str, str], topic: str, partitions: int) -> bool:
+    """Create the topic unless it exists, and return whether it is new."""
+    with Kafka(dict(kafka)) as client:
+        try:
+            client.offsets(topic)
+        except UnknownTopic:
+            create_topic(kafka, topic, partitions)
+            return True
+    return False
+
+
+def produce(kafka: Mapping[str, str], topic: str, values: Iterable[tuple[int, bytes]]) -> None:
+    """Unless the topic exists, make it of these (partition, value), in batches as large as producers send."""
+    if not ensure_topic(kafka, topic, PARTITIONS):
+        return
     brokers = {"bootstrap.servers": kafka["bootstrap.servers"], "queue.buffering.max.messages": _WAITING}
-    producer = Producer({**brokers, **_PRODUCER, **(settings or {})})
-    for partition, value in _patiently(producer, values):
-        producer.produce(topic, value, partition=partition)
-    producer.flush()
-
-
-def _patiently(producer: Producer, values: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
-    """The values, no faster than the producer sends them."""
-    for n, value in enumerate(values):
+    producer = Producer({**brokers, **_PRODUCER})
+    for n, (partition, value) in enumerate(values):
+        # Values are taken no faster than the producer sends them.
         if n % 1_000 == 0:
             producer.poll(0)
             while len(producer) > _WAITING // 2:
                 producer.poll(0.1)
-        yield value
+        producer.produce(topic, value, partition=partition)
+    producer.flush()

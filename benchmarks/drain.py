@@ -9,11 +9,13 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
+from typing import Any
 
 from pyspark.sql import SparkSession
 
 from benchmarks.backlog import Backlog
-from benchmarks.table import renew, spec_of
+from benchmarks.end_to_end.checks import check_rows
+from benchmarks.table import append, renew, spec_of
 from ratchet.destinations.port import Destination, Owner, Reach
 from ratchet.dev.stack import Stack
 from ratchet.ledger.connection import Ledger
@@ -148,17 +150,22 @@ class Drain:
 def drained(
     stack: Stack,
     backlog: Backlog,
-    *sinks: DeclaredSink,
+    sink: DeclaredSink,
     until: dict[int, int] | None = None,
-    spec: Pipeline | None = None,
     opens: Open = no_connections,
-) -> tuple[float, Drain]:
-    """Seconds of a pipeline from its first begin to its last commit, and the drain; a fresh one unless `spec` is it.
+    **sizes: Any,
+) -> float:
+    """Seconds of a fresh pipeline from its first begin to its last commit.
 
     Where it has destinations, which `opens` opens, to the moment at which the last of them has all.
     """
-    if spec is None:
-        spec = spec_of(f"bench_{time.time_ns() // 10**6}", backlog, *sinks)
-        renew(stack.ledger_url, spec)
-    drain = Drain(stack.ledger_url, stack.kafka, stack.spark, spec, until, opens)
-    return drain.run(), drain
+    spec = spec_of(f"bench_{time.time_ns() // 10**6}", backlog, sink, **sizes)
+    renew(stack.ledger_url, spec)
+    return Drain(stack.ledger_url, stack.kafka, stack.spark, spec, until, opens).run()
+
+
+def drain_append(stack: Stack, backlog: Backlog, **sizes: Any) -> float:
+    """Load the backlog into a fresh Append, check its rows, and return the seconds."""
+    seconds = drained(stack, backlog, append(), **sizes)
+    check_rows(stack.ledger_url, append().name, backlog)
+    return seconds

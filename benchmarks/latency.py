@@ -26,9 +26,9 @@ from rich.table import Table
 # A script's own directory comes first; the package is beside it.
 sys.path[0] = str(Path(__file__).resolve().parents[1])
 
+from benchmarks.backlog import ensure_topic  # noqa: E402
 from benchmarks.harness import runner  # noqa: E402
 from ratchet.dev.stack import CHECKOUT, Stack  # noqa: E402
-from ratchet.errors import UnknownTopic  # noqa: E402
 from ratchet.operate.migrate import migrate  # noqa: E402
 from ratchet.source.kafka import Kafka  # noqa: E402
 from ratchet.spec.loading import load_pipelines  # noqa: E402
@@ -105,13 +105,7 @@ class Line:
 
     def prepare(self) -> None:
         """The topic and the DAG are there, and nothing is left over from before."""
-        with Kafka(self._kafka) as kafka:
-            try:
-                kafka.offsets(self.name)
-            except UnknownTopic:
-                kafka.admin.create_topics(
-                    {self.name: {"num_partitions": 2, "replication_factor": 1}}, wait_for_metadata=True
-                )
+        ensure_topic(self._kafka, self.name, 2)
         self._runs.appear()
         while self.waiting():
             self.measure()

@@ -92,14 +92,15 @@ class Streaming:
 
     def load(self, backlog: Backlog, writer: Writer, batch_size: int) -> list[float]:
         """Append every record to APPENDED through STAGING. The caller creates both tables."""
-        insert = f"insert into {APPENDED} select * from {STAGING}"  # noqa: S608
-        return self._run(backlog, writer, batch_size, insert)
+        make(self._url, {CONTROL: "last_batch bigint not null"})
+        ends = self._answer(_Request(*self._query(backlog), self._url, writer, batch_size))
+        if len(ends) != backlog.records // backlog.cap:
+            raise RuntimeError(f"{len(ends)} micro-batches, not {backlog.records // backlog.cap}")
+        return ends
 
     def send(self, backlog: Backlog, sink: Sink, target: str) -> float:
         """Every record into a sink of its own, a topic or a directory; seconds."""
-        (seconds,) = self._answer(
-            _Sent(self._kafka, backlog.topic, backlog.form, backlog.cap, sink, target, str(self._home))
-        )
+        (seconds,) = self._answer(_Sent(*self._query(backlog), sink, target))
         return seconds
 
     def load_orders(self, name: str, topic: str, folder: str) -> float:
@@ -107,17 +108,10 @@ class Streaming:
         (seconds,) = self._answer(_Orders(self._kafka, self._url, _jdbc(self._url), name, topic, folder))
         return seconds
 
-    def _run(self, backlog: Backlog, writer: Writer, batch_size: int, insert: str) -> list[float]:
-        """The moments; RuntimeError that names the log."""
-        make(self._url, {CONTROL: "last_batch bigint not null"})
-        of = backlog.topic, backlog.form, backlog.cap
-        request = _Request(self._kafka, self._url, *of, writer, batch_size, insert, str(self._home))
-        ends = self._answer(request)
-        if len(ends) != len(backlog.plans):
-            raise RuntimeError(f"{len(ends)} micro-batches, not {len(backlog.plans)}")
-        return ends
+    def _query(self, backlog: Backlog) -> tuple[dict[str, str], str, Form, int, str]:
+        return self._kafka, backlog.topic, backlog.form, backlog.cap, str(self._home)
 
-    def _answer(self, request: _Request | _Sent | _Orders) -> list[float]:
+    def _answer(self, request: _Query | _Orders) -> list[float]:
         stdin = _pipe(self._process.stdin)
         stdin.write(json.dumps(vars(request)) + "\n")
         stdin.flush()
@@ -128,31 +122,29 @@ class Streaming:
 
 
 @dataclass(frozen=True)
-class _Request:
+class _Query:
     """What the driver is asked: a query over everything that waits."""
 
     kafka: dict[str, str]
-    ledger_url: str
     topic: str
     form: Form
     cap: int
-    writer: Writer
-    batch_size: int
-    insert: str
     home: str
 
 
 @dataclass(frozen=True)
-class _Sent:
-    """What the driver is asked: a query over everything that waits, into a sink of Spark's own."""
+class _Request(_Query):
+    ledger_url: str
+    writer: Writer
+    batch_size: int
 
-    kafka: dict[str, str]
-    topic: str
-    form: Form
-    cap: int
+
+@dataclass(frozen=True)
+class _Sent(_Query):
+    """A query into a sink of Spark's own."""
+
     sink: Sink
     target: str
-    home: str
 
 
 @dataclass(frozen=True)
@@ -167,7 +159,7 @@ class _Orders:
     folder: str
 
 
-def _records(spark: Any, request: _Request | _Sent) -> Any:
+def _records(spark: Any, request: _Query) -> Any:
     """A stream of everything that waits, decoded."""
     from pyspark.sql import functions as F
     from pyspark.sql.avro.functions import from_avro
@@ -237,7 +229,7 @@ def _stream(spark: Any, request: _Request) -> list[float]:
         else:
             conn.execute(sql.SQL("truncate {}").format(sql.Identifier(STAGING)))
             batch.mapInArrow(_Copying(request.ledger_url), "n bigint").collect()
-        _apply(conn, request.insert, batch_id)
+        _apply(conn, batch_id)
         ends.append(time.monotonic() - started)
 
     with tempfile.TemporaryDirectory(prefix="bench-", dir=request.home) as checkpoint, conn:
@@ -267,14 +259,14 @@ class _Copying:
         yield pa.record_batch([pa.array([count], pa.int64())], ["n"])
 
 
-def _apply(conn: psycopg.Connection, insert: str, batch_id: int) -> None:
+def _apply(conn: psycopg.Connection, batch_id: int) -> None:
     """What makes the batch count once: its rows and its number, in one database transaction."""
     control = sql.Identifier(CONTROL)
     with conn.transaction():
         found = conn.execute(sql.SQL("select last_batch from {} for update").format(control)).fetchone()
         assert found is not None, "the driver has put it there"
         if batch_id > found[0]:
-            conn.execute(insert.encode())
+            conn.execute(sql.SQL("insert into {} select * from {}").format(*map(sql.Identifier, (APPENDED, STAGING))))
             conn.execute(sql.SQL("update {} set last_batch = %s").format(control), [batch_id])
 
 

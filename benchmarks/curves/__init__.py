@@ -1,12 +1,10 @@
-"""How the cost grows: the measured curves, a module each."""
+"""How the cost grows: the measured curves."""
 
-from benchmarks.curves import history, idle, keys, messages, partitions, past, revised, slices, transactions, waiting
+from benchmarks.curves import appends, history, idle, keys, messages, past, revised, waiting
 from benchmarks.curves.curve import Curve
 
 CURVES: dict[str, Curve] = {
-    "slices": slices.CURVE,
-    "partitions": partitions.CURVE,
-    "transactions": transactions.CURVE,
+    **appends.CURVES,
     "messages": messages.CURVE,
     "history": history.CURVE,
     "revised": revised.CURVE,

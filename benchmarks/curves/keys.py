@@ -7,11 +7,9 @@ from collections.abc import Callable
 from functools import cache
 from statistics import median
 
-import psycopg
-from psycopg import sql
-
 from benchmarks.curves.curve import LITTLE, Curve, Points
 from benchmarks.harness.bench import Bench
+from benchmarks.table import empty
 from benchmarks.workloads.keyed import KeyedLine
 from ratchet import Accumulate, Upsert
 from ratchet.spec.parts import DeclaredSink
@@ -108,9 +106,8 @@ def _line(bench: Bench, make: Callable[[str], DeclaredSink], keys: int, deletes:
 def _end(bench: Bench, line: KeyedLine) -> None:
     """Hold the state against the deltas, and be rid of both."""
     line.check()
-    with psycopg.connect(bench.url, autocommit=True) as conn:
-        for relation in (line.rows, line.sink.table):
-            conn.execute(sql.SQL("truncate {}").format(sql.Identifier(*relation)))
+    for relation in (line.rows, line.sink.table):
+        empty(bench.url, relation)
 
 
 def _curve(title: str, axis: str, unit: str, measure: Callable[[Bench], Figures], figure: str) -> Curve:

@@ -9,10 +9,8 @@ from benchmarks.backlog import PARTITIONS, produce
 from benchmarks.curves.curve import Curve, Points, by_turns
 from benchmarks.drain import Drain
 from benchmarks.harness.bench import Bench
-from benchmarks.table import SLICE, check_range, renew
+from benchmarks.table import SLICE, check_positions, renew
 from ratchet import Append, Json, Pipeline, Topic
-from ratchet.errors import UnknownTopic
-from ratchet.source.kafka import Kafka
 
 SIZES = (50, 100, 500, 1_000, 10_000, 100_000)
 VOLUME = 200_000_000
@@ -28,7 +26,7 @@ def measure(bench: Bench) -> Points:
 def _rate(bench: Bench, size: int) -> float:
     records = min(bench.records // 4, VOLUME // size) // PARTITIONS * PARTITIONS
     topic = f"bench_messages_{size}_{records}"
-    _fill(bench, topic, size, records)
+    produce(bench.stack.kafka, topic, ((n % PARTITIONS, _value(n, size)) for n in range(records)))
     spec = Pipeline(
         name=f"bench_messages_{time.time_ns() // 10**6}",
         source=Topic(topic, value=Json("id bigint, text string")),
@@ -39,18 +37,8 @@ def _rate(bench: Bench, size: int) -> float:
     )
     renew(bench.url, spec)
     seconds = Drain(bench.url, bench.stack.kafka, bench.stack.spark, spec).run()
-    until = dict.fromkeys(range(PARTITIONS), records // PARTITIONS)
-    check_range(bench.url, SINK.name, dict.fromkeys(until, 0), until)
+    check_positions(bench.url, SINK.name, dict.fromkeys(range(PARTITIONS), records // PARTITIONS))
     return records * size / seconds / 1e6
-
-
-def _fill(bench: Bench, topic: str, size: int, records: int) -> None:
-    with Kafka(bench.stack.kafka) as client:
-        try:
-            client.offsets(topic)
-        except UnknownTopic:
-            made = ((n % PARTITIONS, _value(n, size)) for n in range(records))
-            produce(bench.stack.kafka, topic, made, PARTITIONS)
 
 
 def _value(n: int, size: int) -> bytes:

@@ -39,10 +39,11 @@ def open_in(folder: Path, target: Destination, owner: Owner) -> Reach:
     return target.open(owner, json.dumps(catalog_properties(folder)))
 
 
-def empty(folder: Path) -> None:
-    """Remove all destinations in the folder, and its catalog."""
+def empty(folder: Path) -> Path:
+    """Remove all destinations in the folder, and its catalog. Return the folder."""
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
+    return folder
 
 
 def batches(kind: str, folder: Path) -> Iterator[pa.RecordBatch]:

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from functools import partial
 from itertools import count
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
 
+from benchmarks.replay.history import commit_rows
 from ratchet import Append, Json, Pipeline, Topic
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import PER_TOPIC, LineTopic, Topics
-from ratchet.ledger.work import Run, SliceWork, Tag, Vote
+from ratchet.ledger.work import Run
 from ratchet.operate.replays import replay
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun
-from ratchet.protocol.commit import commit
-from ratchet.protocol.votes import cast_vote, take_try
-from ratchet.sinks.lookup import sinks_of
-from ratchet.sinks.writer import Into, Writer, vote_for
 from ratchet.source.offsets import TopicOffsets
 
 TOPICS, CUSTOMERS = 100, 50_000
@@ -54,28 +52,17 @@ class History:
         return TopicOffsets(topics, dict.fromkeys(partitions, 0), dict.fromkeys(partitions, self.records // TOPICS))
 
     def _run(self) -> int:
-        ledger, number, sinks, now = self._ledger, next(self._runs), sinks_of(SPEC), datetime.now(UTC)
-        begun = begin(ledger, SPEC, Run(SPEC.name, f"run_{number}"), self._offsets, lambda *_: False)
+        number = next(self._runs)
+        begun = begin(self._ledger, SPEC, Run(SPEC.name, f"run_{number}"), self._offsets, lambda *_: False)
         assert isinstance(begun, Begun), begun.message
-        work = take_try(ledger, SPEC, begun.claim, 0)
-        assert isinstance(work, SliceWork), work.message
-        rows = _rows(work, number)
-        with Writer(Into(ledger.url, work.token, work.ranges, work.relations, work.source), Tag(0, 0), sinks) as writer:
-            for sink in sinks[:-1]:
-                writer.write(sink, rows)
-            votes = {name: vote_for([written] if written.rows else []) for name, written in writer.finish().items()}
-        vote = Vote(len(rows), work.ranges, votes, 0, {}, SPEC.code_hash, "history", {}, earliest=now, latest=now)
-        cast_vote(ledger, SPEC, work.token, vote)
-        commit(ledger, SPEC, begun.claim)
+        commit_rows(self._ledger, SPEC, begun.claim, partial(_columns, number))
         return begun.claim.txid
 
 
-def _rows(work: SliceWork, seed: int) -> pa.Table:
-    partitions = np.concatenate([np.full(len(r), r.partition, np.int32) for r in work.ranges])
-    offsets = np.concatenate([np.arange(r.from_offset, r.until_offset) for r in work.ranges])
+def _columns(seed: int, partitions: np.ndarray, offsets: np.ndarray) -> dict[str, Any]:
     ids = offsets * TOPICS + partitions // PER_TOPIC
     customers = np.random.default_rng(seed).integers(CUSTOMERS, size=len(ids), dtype=np.int32)
     values = {"id": ids, "customer": customers, "amount": ids % 997 + seed}
     values["city"] = pa.array([f"city {number}" for number in range(50)]).take(customers % 50)
     values["at"] = pa.array(ids * 10**6, pa.timestamp("us", "UTC"))
-    return pa.table({**values, "_partition": partitions, "_offset": offsets, "_n": np.zeros_like(partitions)})
+    return values

@@ -222,7 +222,8 @@ class DeployedPipeline:
         if not self._has_totals:
             check_table(self.stack.ledger_url, table, expected)
             return
-        counts, sums = np.bincount(expected.accounts), np.bincount(expected.accounts, expected.scores)
+        _, accounts, _, scores = expected.fields(np.arange(expected.records))
+        counts, sums = np.bincount(accounts), np.bincount(accounts, scores)
         totals = [(account(key), int(sums[key]), int(counts[key])) for key in np.flatnonzero(counts).tolist()]
         with psycopg.connect(self.stack.ledger_url) as conn:
             query = sql.SQL("select account, score_sum, n from {} order by 1").format(sql.Identifier(table))

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import partial
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -10,7 +13,7 @@ import pyarrow as pa
 from benchmarks.backlog import Backlog, account
 from ratchet import Pipeline
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.work import Run, SliceWork, Tag, Vote
+from ratchet.ledger.work import Claim, Run, SliceWork, Tag, Vote
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import commit
@@ -29,20 +32,28 @@ def commit_totals(ledger_url: str, spec: Pipeline, backlog: Backlog) -> None:
             run = Run(spec.name, f"history_{number}")
             begun = begin(ledger, spec, run, lambda *_: offsets, lambda *_: True, backlog.cap)
             assert isinstance(begun, Begun), begun.message
-            work = take_try(ledger, spec, begun.claim, 0)
-            assert isinstance(work, SliceWork), work.message
-            cast_vote(ledger, spec, work.token, _write(ledger_url, spec, backlog, work))
-            commit(ledger, spec, begun.claim)
+            commit_rows(ledger, spec, begun.claim, partial(_columns, backlog))
 
 
-def _write(ledger_url: str, spec: Pipeline, backlog: Backlog, work: SliceWork) -> Vote:
+def commit_rows(
+    ledger: Ledger, spec: Pipeline, claim: Claim, columns: Callable[[np.ndarray, np.ndarray], dict[str, Any]]
+) -> None:
+    """Commit a transaction of one slice. Every sink gets the `columns` of its records' partitions and offsets."""
+    work = take_try(ledger, spec, claim, 0)
+    assert isinstance(work, SliceWork), work.message
     partitions = np.concatenate([np.full(len(r), r.partition, np.int32) for r in work.ranges])
     offsets = np.concatenate([np.arange(r.from_offset, r.until_offset) for r in work.ranges])
-    _, accounts, _, scores = backlog.fields(offsets * backlog.partitions + partitions)
-    values = {"account": [account(number) for number in accounts], "score": scores.astype(np.int32)}
-    rows = pa.table({**values, "_partition": partitions, "_offset": offsets, "_n": np.zeros_like(partitions)})
-    sinks, now = sinks_of(spec), datetime.now(UTC)
-    with Writer(Into(ledger_url, work.token, work.ranges, work.relations, work.source), Tag(0, 0), sinks) as writer:
-        writer.write(sinks[0], rows)
+    positions = {"_partition": partitions, "_offset": offsets, "_n": np.zeros_like(partitions)}
+    rows, sinks, now = pa.table(columns(partitions, offsets) | positions), sinks_of(spec), datetime.now(UTC)
+    with Writer(Into(ledger.url, work.token, work.ranges, work.relations, work.source), Tag(0, 0), sinks) as writer:
+        for sink in sinks[:-1]:
+            writer.write(sink, rows)
         votes = {name: vote_for([written] if written.rows else []) for name, written in writer.finish().items()}
-    return Vote(len(rows), work.ranges, votes, 0, {}, spec.code_hash, "history", {}, earliest=now, latest=now)
+    vote = Vote(len(rows), work.ranges, votes, 0, {}, spec.code_hash, "history", {}, earliest=now, latest=now)
+    cast_vote(ledger, spec, work.token, vote)
+    commit(ledger, spec, claim)
+
+
+def _columns(backlog: Backlog, partitions: np.ndarray, offsets: np.ndarray) -> dict[str, Any]:
+    _, accounts, _, scores = backlog.fields(offsets * backlog.partitions + partitions)
+    return {"account": [account(number) for number in accounts], "score": scores.astype(np.int32)}

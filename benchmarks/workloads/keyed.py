@@ -17,7 +17,8 @@ from benchmarks.backlog import PARTITIONS
 from benchmarks.workloads.staged import Line
 from ratchet import Json, Topic
 from ratchet.errors import StageMismatch
-from ratchet.ledger.work import Claim, OffsetRange, Run, SliceWork
+from ratchet.ledger.connection import driver_of
+from ratchet.ledger.work import OffsetRange, Run, SliceWork
 from ratchet.protocol.claims import settle
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.lookup import sinks_of
@@ -69,7 +70,12 @@ class KeyedLine(Line):
     def commit(self, run_id: str, clear_number: int = 0) -> float:
         """The milliseconds in which a transaction of all keys, or a revision of it, is committed."""
         claim = self.revise(run_id, clear_number) if clear_number else self.prepare(self._keys, run_id)
-        return self._committed(claim, run_id, clear_number)
+        self.rows_read, self.rows_locked, self.locked = 0, 0, 0.0
+        took = 1_000 * self.time_commit(claim)
+        found = self.rows_read, self.rows_locked, self.locked
+        settle(self.ledger, self.spec, Run(self.spec.name, run_id, clear_number), succeeded=True)
+        self.rows_read, self.rows_locked, self.locked = found
+        return took
 
     def lengthen(self, until: int, keys: int, analyze: bool = True) -> None:
         """Old transactions up to a txid, each with so many of the keys, by turns."""
@@ -109,14 +115,6 @@ class KeyedLine(Line):
     def _each(self) -> int:
         """The records of a transaction in each partition."""
         return self._keys // PARTITIONS
-
-    def _committed(self, claim: Claim, run_id: str, clear_number: int) -> float:
-        self.rows_read, self.rows_locked, self.locked = 0, 0, 0.0
-        took = 1_000 * self.time_commit(claim)
-        found = self.rows_read, self.rows_locked, self.locked
-        settle(self.ledger, self.spec, Run(self.spec.name, run_id, clear_number), succeeded=True)
-        self.rows_read, self.rows_locked, self.locked = found
-        return took
 
     def _insert(self, driver: psycopg.Connection, work: SliceWork, writer: int, of: OffsetRange) -> None:
         numbers = sql.SQL(
@@ -202,8 +200,6 @@ class KeyedLine(Line):
             "where (schemaname, relname) in ((%(ds)s, %(dn)s), (%(ts)s, %(tn)s))"
         )
         (ds, dn), (ts, tn) = self.rows, self.sink.table
-        driver = conn.connection.driver_connection
-        assert isinstance(driver, psycopg.Connection)
-        found = driver.execute(asked, {"ds": ds, "dn": dn, "ts": ts, "tn": tn}).fetchone()
+        found = driver_of(conn).execute(asked, {"ds": ds, "dn": dn, "ts": ts, "tn": tn}).fetchone()
         assert found is not None
         return found[0]

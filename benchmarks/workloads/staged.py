@@ -13,10 +13,10 @@ from psycopg import sql
 from sqlalchemy import Connection
 
 from benchmarks.backlog import COLUMNS, PARTITIONS
-from benchmarks.table import SLICE, append, check_range, renew
+from benchmarks.table import SLICE, append, check_positions, renew
 from ratchet import Json, Pipeline, Topic
 from ratchet.ledger import writers
-from ratchet.ledger.connection import Ledger
+from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, OffsetRange, Run, SinkVote, SliceWork, Tag, Vote
 from ratchet.protocol.begin import begin
@@ -89,7 +89,7 @@ class Line:
 
     def check_positions(self, start: dict[int, int] | None = None) -> None:
         """Raise StageMismatch unless the sink has each record once, from the offsets in `start` or else from 0."""
-        check_range(self._url, self.spec.sinks[0].name, start or dict.fromkeys(self.until, 0), self.until)
+        check_positions(self._url, self.spec.sinks[0].name, self.until, start)
 
     def _prepared(self, run: Run) -> Claim:
         begun = begin(self.ledger, self.spec, run, self.offsets, lambda *_: True)
@@ -130,10 +130,8 @@ class Line:
         """The number of a writer that has written a part of a slice."""
         name = self.spec.sinks[0].name
         number = writers.register(conn, work.token, tag, name, work.relations[name])
-        driver = conn.connection.driver_connection
-        assert isinstance(driver, psycopg.Connection)
         for r in part:
-            self._insert(driver, work, number, r)
+            self._insert(driver_of(conn), work, number, r)
         spans = {r.partition: (r.from_offset, r.until_offset - 1) for r in part}
         writers.note(conn, number, sum(map(len, part)), spans)
         return number

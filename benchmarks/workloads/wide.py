@@ -71,7 +71,7 @@ class Orders:
         items = [pc.if_else(pa.array(item < self.item_counts), self._item(item), None) for item in range(3)]
         return _object(
             {
-                "id": _text(self.ids),
+                "id": text(self.ids),
                 "reference": _quoted(self._hex("reference", 16), self._hex("reference 2", 16)),
                 "created_at": _timestamp(self.created_millis),
                 "paid_at": _timestamp(paid),
@@ -84,7 +84,7 @@ class Orders:
                 "shipping": _decimal(self._shipping, 2),
                 "discount": _decimal(self._discount, 2),
                 "total": _decimal(self.total_cents, 2),
-                "is_gift": _text(self._integer("gift", 0, 10) == 0),
+                "is_gift": text(self._integer("gift", 0, 10) == 0),
                 "coupon": pc.if_else(pa.array(self._has_coupon), _quoted(self._hex("coupon", 8)), "null"),
                 "session_id": _quoted(self._hex("session", 16)),
                 "ip_address": _quoted(pc.binary_join_element_wise(*octets, ".")),
@@ -100,7 +100,7 @@ class Orders:
     def _customer(self) -> pa.Array:
         return _object(
             {
-                "id": _text(self.customer_ids),
+                "id": text(self.customer_ids),
                 "name": _quoted(pc.utf8_title(self._words("name", 2))),
                 "email": _quoted(self._words("email", 1), self._digits("email 2", 1, 9_999), "@example.com"),
                 "phone": _quoted("+", self._digits("phone", 10**10, 10**11)),
@@ -137,7 +137,7 @@ class Orders:
                 "sku": _quoted(self._hex(f"sku {item}", 10)),
                 "title": _quoted(self._words(f"title {item}", 3)),
                 "category": _quoted(self._choice(f"category {item}", _WORDS[:60])),
-                "quantity": _text(self._quantities[item]),
+                "quantity": text(self._quantities[item]),
                 "price": _decimal(self._prices[item], 2),
             }
         )
@@ -153,7 +153,7 @@ class Orders:
         return low + (self._hash(field) % (until - low)).astype(np.int64)
 
     def _digits(self, field: str, low: int, until: int) -> pa.Array:
-        return _text(self._integer(field, low, until))
+        return text(self._integer(field, low, until))
 
     def _choice(self, field: str, options: Sequence[str]) -> pa.Array:
         return pa.array(options).take(self._integer(field, 0, len(options)))
@@ -171,7 +171,7 @@ def concat(*parts: Text) -> pa.Array:
     return pc.binary_join_element_wise(*parts, "")
 
 
-def _text(values: np.ndarray) -> pa.Array:
+def text(values: np.ndarray) -> pa.Array:
     return pa.array(values).cast(pa.string())
 
 
@@ -180,12 +180,11 @@ def _quoted(*parts: Text) -> pa.Array:
 
 
 def _decimal(unscaled: np.ndarray, scale: int) -> pa.Array:
-    return concat(_text(unscaled // 10**scale), ".", pc.utf8_lpad(_text(unscaled % 10**scale), scale, "0"))
+    return concat(text(unscaled // 10**scale), ".", pc.utf8_lpad(text(unscaled % 10**scale), scale, "0"))
 
 
 def _timestamp(millis: np.ndarray) -> pa.Array:
-    text = pa.array(millis, pa.timestamp("ms")).cast(pa.string())
-    return _quoted(pc.replace_substring(text, " ", "T"), "Z")
+    return _quoted(pc.replace_substring(text(millis.astype("datetime64[ms]")), " ", "T"), "Z")
 
 
 def _object(fields: Mapping[str, pa.Array]) -> pa.Array:

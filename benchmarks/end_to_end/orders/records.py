@@ -15,7 +15,7 @@ from psycopg import sql
 from benchmarks.backlog import PARTITIONS
 from benchmarks.end_to_end.checks import PRIME, WrongOutput
 from benchmarks.harness.batch_producer import send_batches
-from benchmarks.workloads.wide import concat
+from benchmarks.workloads.wide import concat, text
 
 _COUNTRIES = ["de", "fr", "gb", "us", "ch", "nl", "es"]
 _START_SECONDS = 1_767_225_600
@@ -91,18 +91,14 @@ class OrdersTopic:
 
         items: list[pa.Array] = []
         for n in range(3):
-            quantity = pc.if_else(faults == 2, '"two"', _text(quantities[n]))
-            item = concat('{"sku":"sku-', _text(skus[n]), '","quantity":', quantity, ',"cents":', _text(prices[n]), "}")
+            quantity = pc.if_else(faults == 2, '"two"', text(quantities[n]))
+            item = concat('{"sku":"sku-', text(skus[n]), '","quantity":', quantity, ',"cents":', text(prices[n]), "}")
             items.append(pc.if_else(n < counts, item, None))
         return concat(
-            pc.if_else(faults == 3, "{", concat('{"id":', _text(ids), ",")),
-            *('"customer":', _text(customers)),
+            pc.if_else(faults == 3, "{", concat('{"id":', text(ids), ",")),
+            *('"customer":', text(customers)),
             *(',"country":"', pa.array(_COUNTRIES).take(countries)),
-            *('","placed_at":"', pc.replace_substring(_text(seconds.astype("datetime64[s]")), " ", "T")),
+            *('","placed_at":"', pc.replace_substring(text(seconds.astype("datetime64[s]")), " ", "T")),
             *('Z","items":[', pc.binary_join_element_wise(*items, ",", null_handling="skip")),
             pc.if_else(faults == 1, "", "]}"),
         )
-
-
-def _text(values: np.ndarray) -> pa.Array:
-    return pa.array(values).cast(pa.string())

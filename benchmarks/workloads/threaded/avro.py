@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import cache, partial
 
 from benchmarks.backlog import Backlog
-from benchmarks.drain import drained
+from benchmarks.drain import drain_append
+from benchmarks.end_to_end.checks import check_rows
 from benchmarks.harness.bench import WARM_RECORDS, Aim, Bench, Figures, Work
 from benchmarks.streaming import APPENDED
-from benchmarks.table import append, check_rows
 
 RATCHET, STREAMING = "ratchet", "Structured Streaming, COPY"
 BATCH_SIZES = (10_000, 50_000, 200_000)
@@ -21,9 +21,7 @@ def measure(bench: Bench) -> Figures:
 
 
 def _ratchet(bench: Bench, backlog: Backlog) -> dict[str, float]:
-    seconds, _ = drained(bench.stack, backlog, append())
-    check_rows(bench.url, append().name, backlog)
-    return {RATCHET: seconds}
+    return {RATCHET: drain_append(bench.stack, backlog)}
 
 
 def _streaming(bench: Bench, backlog: Backlog) -> dict[str, float]:

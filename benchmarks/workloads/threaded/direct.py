@@ -12,8 +12,8 @@ from benchmarks.drain import Drain
 from benchmarks.end_to_end.checks import check_batches
 from benchmarks.harness import lakes
 from benchmarks.harness.bench import Aim, Bench, Figures, Work
-from benchmarks.table import renew
-from ratchet import Append, Pipeline, Topic
+from benchmarks.table import renew, spec_of
+from ratchet import Append
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS
 
 RECORDS = 5_000_000
@@ -21,16 +21,10 @@ RECORDS = 5_000_000
 
 def drain_into(bench: Bench, kind: str, backlog: Backlog, spark_url: str | None = None) -> tuple[float, Drain, int]:
     """Load and check the backlog as one transaction. Return the seconds, the drain, and the bytes of WAL."""
-    folder, name = bench.stack.home / "lakes", f"bench_direct_{time.time_ns() // 10**6}"
-    lakes.empty(folder)
-    spec = Pipeline(
-        name=name,
-        source=Topic(backlog.topic, value=backlog.format),
-        sinks=[Append(name, columns=COLUMNS, into=lakes.destination(kind, str(folder)))],
-        max_records=backlog.records,
-        slice_records=MOST_PARTS * PART_OFFSETS,
-        max_in_flight=1,
-    )
+    folder, name = lakes.empty(bench.stack.home / "lakes"), f"bench_direct_{time.time_ns() // 10**6}"
+    sink = Append(name, columns=COLUMNS, into=lakes.destination(kind, str(folder)))
+    sizes = {"max_records": backlog.records, "slice_records": MOST_PARTS * PART_OFFSETS, "max_in_flight": 1}
+    spec = spec_of(name, backlog, sink, **sizes)
     renew(bench.url, spec)
     drain = Drain(
         bench.url, bench.stack.kafka, spark_url or bench.stack.spark, spec, opens=partial(lakes.open_in, folder)

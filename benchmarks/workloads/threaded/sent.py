@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import time
 from functools import partial
-from pathlib import Path
 
 from pyiceberg.catalog.sql import SqlCatalog
 
@@ -31,17 +30,16 @@ def _measure_iceberg(bench: Bench) -> Figures:
 
 
 def _alone(bench: Bench, backlog: Backlog) -> dict[str, float]:
-    seconds, _ = drained(bench.stack, backlog, Append("bench_sent", columns=COLUMNS))
-    return {ALONE: seconds}
+    return {ALONE: drained(bench.stack, backlog, Append("bench_sent", columns=COLUMNS))}
 
 
 def _deliver(bench: Bench, backlog: Backlog, to: Destination, by: str = "") -> float:
     sink = Append("bench_sent", columns=COLUMNS, to=to)
-    return drained(bench.stack, backlog, sink, opens=lambda destination, owner: destination.open(owner, by))[0]
+    return drained(bench.stack, backlog, sink, opens=lambda destination, owner: destination.open(owner, by))
 
 
 def _ratchet(bench: Bench, kind: Sink, backlog: Backlog) -> dict[str, float]:
-    folder = _empty_folder(bench)
+    folder = lakes.empty(bench.stack.home / "sent")
     seconds = _deliver(bench, backlog, lakes.destination(kind, str(folder)))
     check_batches(kind, lakes.batches(kind, folder), backlog)
     return {RATCHET: seconds}
@@ -49,7 +47,7 @@ def _ratchet(bench: Bench, kind: Sink, backlog: Backlog) -> dict[str, float]:
 
 def _iceberg(bench: Bench, backlog: Backlog) -> dict[str, float]:
     uri = bench.url.replace("postgresql://", "postgresql+psycopg://")
-    properties = {"type": "sql", "uri": uri, "warehouse": _empty_folder(bench).as_uri()}
+    properties = {"type": "sql", "uri": uri, "warehouse": lakes.empty(bench.stack.home / "sent").as_uri()}
     name = f"bench.sent_{time.time_ns()}"
     seconds = _deliver(bench, backlog, Iceberg(name, catalog="lakehouse"), json.dumps(properties))
     check_batches(name, SqlCatalog("lakehouse", **properties).load_table(name).scan().to_arrow_batch_reader(), backlog)
@@ -57,16 +55,10 @@ def _iceberg(bench: Bench, backlog: Backlog) -> dict[str, float]:
 
 
 def _streaming(bench: Bench, kind: Sink, backlog: Backlog) -> dict[str, float]:
-    folder = _empty_folder(bench)
+    folder = lakes.empty(bench.stack.home / "sent")
     seconds = bench.driver.send(backlog, kind, str(folder / kind))
     check_batches(kind, lakes.batches(kind, folder), backlog)
     return {STREAMING: seconds}
-
-
-def _empty_folder(bench: Bench) -> Path:
-    folder = bench.stack.home / "sent"
-    lakes.empty(folder)
-    return folder
 
 
 _SERVERS = frozenset({"postgres", "kafka", "connect"})

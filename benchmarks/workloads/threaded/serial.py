@@ -42,8 +42,7 @@ class _Pipeline:
     """An empty pipeline with one sink of a kind."""
 
     def __init__(self, bench: Bench, ledger: Ledger, kind: str):
-        folder, name = bench.stack.home / "lakes", f"bench_serial_{time.time_ns() // 10**6}"
-        lakes.empty(folder)
+        folder, name = lakes.empty(bench.stack.home / "lakes"), f"bench_serial_{time.time_ns() // 10**6}"
         sink = Append(name, columns=COLUMNS, into=lakes.destination(kind, str(folder)) if kind in lakes.KINDS else None)
         self._spec = Pipeline(
             name=name,

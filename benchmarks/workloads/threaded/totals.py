@@ -6,13 +6,15 @@ import time
 from functools import partial
 from itertools import product
 
+import numpy as np
 import psycopg
 
 from benchmarks.backlog import COLUMNS, Backlog
-from benchmarks.drain import drained
+from benchmarks.drain import Drain
+from benchmarks.end_to_end.checks import check_table
 from benchmarks.end_to_end.cpu import CpuMeter
 from benchmarks.harness.bench import Aim, Bench, Figures, Work
-from benchmarks.table import check_same, check_sums, renew, spec_of
+from benchmarks.table import check_same, renew, spec_of
 from ratchet import Accumulate, First, Upsert
 
 PARENTS = {
@@ -28,6 +30,13 @@ TRANSACTIONS = (2, 40)
 """Large transactions scan the parent, and small ones search its index."""
 
 
+class _SecondArrivals(Backlog):
+    """The second half of a backlog that is twice as long."""
+
+    def fields(self, numbers: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
+        return super().fields(numbers + self.records)
+
+
 def measure(bench: Bench) -> Figures:
     """Run each pipeline with and without totals, by turns."""
     contestants = [partial(_run, bench, *case) for case in product(PARENTS, TRANSACTIONS, (False, True))]
@@ -39,13 +48,12 @@ def _title(parent: str, transactions: int, with_totals: bool) -> str:
 
 
 def _run(bench: Bench, parent: str, transactions: int, with_totals: bool, backlog: Backlog) -> dict[str, float]:
-    spec = spec_of(f"bench_{time.time_ns() // 10**6}", backlog, PARENTS[parent], *[TOTALS] * with_totals)
-    spec = spec.model_copy(update={"max_records": max(2 * backlog.part // transactions, 10_000)})
+    sinks, size = (PARENTS[parent], *[TOTALS] * with_totals), max(2 * backlog.part // transactions, 10_000)
+    spec = spec_of(f"bench_{time.time_ns() // 10**6}", backlog, *sinks, max_records=size)
     renew(bench.url, spec)
     with CpuMeter(bench.stack.pids()) as cpu:
-        seconds, _ = drained(bench.stack, backlog, spec=spec)
-    first = 0 if parent == "First" else backlog.part
-    check_sums(bench.url, "bench_parent", backlog, slice(first, first + backlog.part))
+        seconds = Drain(bench.url, bench.stack.kafka, bench.stack.spark, spec).run()
+    check_table(bench.url, "bench_parent", (Backlog if parent == "First" else _SecondArrivals)({}, backlog.part))
     if with_totals:
         with psycopg.connect(bench.url) as conn:
             expected = conn.execute("select account, sum(score), count(*) from bench_parent group by 1").fetchall()
