@@ -6,21 +6,19 @@ from abc import ABC
 from collections.abc import Sequence
 from typing import ClassVar, Literal
 
-from pydantic import field_validator, model_validator
+from pydantic import model_validator
 
 from ratchet.destinations.compatibility import unfit_for_json
-from ratchet.destinations.port import Destination
-from ratchet.destinations.storage.local import normalize_directory, partition_problem
-from ratchet.destinations.storage.locations import Location, check_connection, connection_type, is_in_store
+from ratchet.destinations.storage.config import StoredDestination
+from ratchet.destinations.storage.local import partition_problem
 from ratchet.spec.columns import Column
-from ratchet.spec.destination import ReachedBy
 
 LEVELS = "ratchet_version", "ratchet_txid"
 """The directory levels, outermost first. Readers treat them as partition columns."""
 FileFormat = Literal["parquet", "csv", "json"]
 
 
-class FilesConfig(Destination, ABC, frozen=True):
+class FilesConfig(StoredDestination, ABC, frozen=True):
     """The settings of `Files`, without any dependency on its client."""
 
     can_revise: ClassVar[bool] = True
@@ -42,25 +40,6 @@ class FilesConfig(Destination, ABC, frozen=True):
         if self.spreadsheet_safe and self.format != "csv":
             raise ValueError('spreadsheet_safe applies only to CSV. Set format="csv", or remove the option')
         return self
-
-    @field_validator("name")
-    @classmethod
-    def _normalize_name(cls, name: str) -> str:
-        return Location.parse(name).url if is_in_store(name) else normalize_directory(name)
-
-    @model_validator(mode="after")
-    def _check_store(self) -> FilesConfig:
-        check_connection(self.name, self.store)
-        return self
-
-    @field_validator("partition_by", mode="before")
-    @classmethod
-    def _accept_one_column(cls, given: object) -> object:
-        return (given,) if isinstance(given, str) else given
-
-    @property
-    def reached_by(self) -> ReachedBy:
-        return connection_type(self.name)
 
     @property
     def connection(self) -> str | None:
