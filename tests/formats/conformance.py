@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import inspect
 import pickle
 import random
 import subprocess
@@ -20,7 +21,7 @@ import pytest
 from ratchet import Json, Topic
 from ratchet.errors import SpecError
 from ratchet.formats.envelope import HEADERS, Envelope
-from ratchet.formats.port import BuiltInFormat, Decoded, Format, Use
+from ratchet.formats.port import Decoded, Format, Use
 from ratchet.values.arrow import arrow_schema
 from ratchet.values.unfit import EXCERPT
 
@@ -55,8 +56,10 @@ class Conformance:
 
     def test_a_spec_names_it_by_a_kind_of_its_own(self):
         declared = self.case.format
-        classes = (*Format.__subclasses__(), *BuiltInFormat.__subclasses__())
-        kinds = [kind.model_fields["kind"].default for kind in classes]
+        classes = [Format]
+        for each in classes:
+            classes += each.__subclasses__()
+        kinds = [each.model_fields["kind"].default for each in classes if "kind" in inspect.get_annotations(each)]
         assert kinds.count(declared.kind) == 1 and "kind" not in declared.positional()
         with pytest.raises(SpecError, match="kind"):
             type(declared)(**dict(declared) | {"kind": "another"})
