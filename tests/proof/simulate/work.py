@@ -153,4 +153,5 @@ def _write(ledger: Ledger, spec: Pipeline, work: SliceWork, name: str, rows: lis
                     raise error.orig from error
             # The writer's own last statements, which keep late tries out.
             hold_try(conn, token)
-    return said
+    # The simulation has no erasure that depends on a list of deletions, but one without the list can be refused.
+    return SinkVote(said.writers, said.rows, said.checksum, deletions=()) if "_deleted" in rows[0] else said
