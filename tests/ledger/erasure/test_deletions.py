@@ -14,7 +14,7 @@ from ratchet.operate.replays import replay
 from ratchet.testing import Record
 from tests.ledger.retention.sandbox import AUDIT
 
-from .sandbox import ALICE, BOB, FIELDS, LATEST, order, spec_of
+from .sandbox import ALICE, BOB, FIELDS, LATEST, TOTALS, order, spec_of
 from .test_matching import locations
 
 pytestmark = pytest.mark.slow
@@ -223,6 +223,34 @@ def test_appended_row_of_a_kept_deletion_is_reported(open_box, columns):
     assert result.remaining == {"orders": 1}
     box.follow(result.problems)
     assert amounts(box) == [10] and not box.tables_with(ALICE)
+
+
+def summing(records: pa.Table):
+    return cancelling(records) | {"totals": records}
+
+
+def test_total_of_a_kept_deletion_is_reported(open_box):
+    box = open_box(spec_of(SINKS["computed key"], TOTALS, transform=f"{__name__}:summing"))
+    box.commit([order(1, ALICE, 9), order(1, BOB, 10), order(2, ALICE, 20)])
+    result = box.erase_records(customer=ALICE)
+    (copy,) = (each for each in result.copies if "kept deletion" in each.location)
+    assert result.remaining == {"totals": 1} and result.problems
+    box.commit()
+    box.erase_records(**dict(each.split("=") for each in copy.removal.rpartition(": ")[2].split()))
+    box.commit()
+    assert amounts(box) == [10] and not box.tables_with(ALICE) and not box.erase_records(customer=ALICE).problems
+
+
+@pytest.mark.parametrize("kind", ["source key", "computed key"])
+def test_bad_records_and_stale_statistics(open_box, kind):
+    box = open_box(spec_with(kind))
+    box.commit([order(1, BOB, 1), order(5, BOB, "many")])
+    box.query("analyze")
+    others = [order(number, BOB, 20) for number in range(100, 300)]
+    box.commit([order(1, ALICE, 9), order(1, ALICE, "many"), order(1, ALICE, 10), *others])
+    box.erase_records(customer=ALICE)
+    box.commit()
+    assert amounts(box) == [20] * 200 and box.verify() == []
 
 
 def test_gates_see_one_row_of_a_key(open_box):

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 
 import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, Table, Text, cast, func, select
@@ -170,14 +169,15 @@ class SinkCheck:
         if isinstance(sink, Versioned):
             result.lacks_keys = self._recomputed[sink.name].lacks_keys
             guessed = {at.txid for at in self._recomputed[sink.name].guessed if sink.takes_deletions}
-            listed = partial(record_keys.listed_versions, self._conn, self._spec.name, sink)
-            result.unlisted = Txids.of(txid for txid in guessed if listed(txid) is None)
+            where = self._conn, self._spec.name, sink
+            result.unlisted = Txids.of(txid for txid in guessed if record_keys.listed_versions(*where, txid) is None)
             state = self._conn, self._spec, self._search.line
             skipped = {txid for txid in self._coverage.to_queue if sink.name in sink_gaps.skipped_sinks(*state, txid)}
             for key, versions in self._versions(sink, _has_values(sink.delta, values)):
                 self._check_key(result, key, [each for each in versions if each.at.txid not in skipped], ignored)
         elif isinstance(sink, Keyed):
-            result.remaining = self._totals(sink, values, ignored | self._coverage.replayed)
+            kept = Txids.of(at.txid for at in self._selected - self._search.matches if not sink.derived_from)
+            result.remaining = self._totals(sink, values, (ignored | self._coverage.replayed) - kept)
         elif isinstance(sink, Kept):
             result.remaining = self._rows(sink, values, ignored)
         return result
