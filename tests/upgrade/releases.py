@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
+from types import ModuleType
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 FORMAT_1 = "1ae4ff1"
@@ -14,7 +16,9 @@ FORMAT_3 = "837a62c5"
 FORMAT_4 = "5430132e"
 FORMAT_5 = "03322b33"
 VERSION_0_4 = "8787d56c"
-RELEASES = FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5, VERSION_0_4
+FORMAT_6 = "2b3e727c"
+RELEASES = FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6
+"""The commit of each storage format, oldest first."""
 LOCAL_SPARK = {
     "SPARK_LOCAL_IP": "127.0.0.1",
     "PYSPARK_PYTHON": sys.executable,
@@ -30,6 +34,16 @@ def extract(commit: str, into: Path, *paths: str) -> Path:
     into.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-x", "-C", into], input=archive.stdout, check=True)
     return into
+
+
+def moved(current: str, *earlier: str) -> ModuleType:
+    """Import a module of whichever release this process runs, by the paths that it has had, newest first."""
+    try:
+        return import_module(f"ratchet.{current}")
+    except ModuleNotFoundError:
+        if not earlier:
+            raise
+    return moved(*earlier)
 
 
 def python(tree: Path, *arguments: str | Path, **environment: str) -> str:

@@ -14,7 +14,7 @@ from ratchet.errors import SettingsError
 from ratchet.spark.engine import driver_session
 
 from .records import publish, refund_file
-from .tasks import DagRun, old_delivery, ratchet
+from .tasks import DagRun, delivery, ratchet
 
 
 def write_history(run: Callable[..., DagRun]) -> None:
@@ -41,7 +41,7 @@ def write_history(run: Callable[..., DagRun]) -> None:
     publish(4)
     run("orders", "4").prepare()
     with pytest.raises(SettingsError):
-        run("orders", "4").commit(old_delivery.nowhere)
+        run("orders", "4").commit(delivery.nowhere)
 
     publish(5)
     run("orders", "5").prepare()

@@ -43,7 +43,7 @@ class Deployment:
 
     def read(self, sink: str, location: str = "sink") -> Rows:
         """Return the declared columns of a sink's rows, from the sink itself or from one of its destinations."""
-        columns = TOTALS if sink == "totals" else Order._fields
+        columns = {"totals": TOTALS, "latest_totals": ("customer", "amount_sum", "orders")}.get(sink, Order._fields)
         return Counter(
             tuple(Decimal(row[name]) if name.startswith("amount") else row[name] for name in columns)
             for row in self._rows(sink, location)

@@ -39,7 +39,7 @@ def refund_file(batch: int) -> Path:
     return Path(os.environ["UPGRADE_HOME"], f"refund-{batch}")
 
 
-def publish(batch: int) -> None:
+def publish(batch: int, topic: str = TOPIC) -> None:
     """Send a batch to the topic's two partitions."""
     messages: list[tuple[str, bytes | None]] = [
         (order.customer, json.dumps({**order._asdict(), "refund_file": refund_file(batch)}, default=str).encode())
@@ -49,7 +49,7 @@ def publish(batch: int) -> None:
     servers = json.loads(os.environ["RATCHET_KAFKA"])["bootstrap.servers"]
     with closing(KafkaProducer(bootstrap_servers=servers, acks="all")) as producer:
         for key, value in messages:
-            producer.send(TOPIC, value, key=key.encode(), partition=int(key) % 2).get()
+            producer.send(topic, value, key=key.encode(), partition=int(key) % 2).get()
 
 
 def expected_orders(batches: Iterable[int], refunded: Collection[int] = ()) -> list[Order]:

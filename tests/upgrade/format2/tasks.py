@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import json
+import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
-from importlib import import_module
 
 from pyspark.sql import SparkSession
 from typer.testing import CliRunner
 
-from ratchet import Pipeline, cli, command
+from ratchet import Pipeline, cli
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run, SliceWork
 from ratchet.protocol.begin import begin
@@ -20,16 +21,16 @@ from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 from ratchet.source.kafka import Kafka
+from ratchet.spark.servers import Servers
 from ratchet.spark.slice import run_slice
 from ratchet.spec.loading import load_pipeline
+from ratchet.values.endpoint import endpoints_of
+from tests.upgrade.releases import moved
 
-try:
-    from ratchet.protocol.begin_result import Begun
-    from ratchet.protocol.delivery.deliver import Open, deliver_pending
-except ModuleNotFoundError:
-    old_delivery = import_module("ratchet.protocol.follow")
-    Open, deliver_pending = old_delivery.Open, old_delivery.follow
-    Begun = import_module("ratchet.protocol.begun").Begun
+command = moved("commands.context", "command")
+delivery = moved("protocol.delivery.deliver", "protocol.follow")
+deliver_pending = getattr(delivery, "deliver_pending", None) or delivery.follow
+Begun = moved("protocol.begin_result", "protocol.begun").Begun
 
 
 def ratchet(*arguments: str) -> str:
@@ -37,6 +38,12 @@ def ratchet(*arguments: str) -> str:
     result = CliRunner().invoke(cli.app, arguments, catch_exceptions=False)
     assert result.exit_code == 0, result.output
     return result.stdout
+
+
+def servers() -> Servers:
+    """Return Kafka and every connection of the environment. A direct sink's job needs its catalog too."""
+    connections = json.loads(os.environ.get("RATCHET_CONNECTIONS", "{}"))
+    return Servers(command.kafka_properties(), endpoints_of("RATCHET_CONNECTIONS", connections))
 
 
 @dataclass(frozen=True)
@@ -69,7 +76,7 @@ class DagRun:
         if not isinstance(work, SliceWork):
             return False
         with self.open_session(self.spec) as spark:
-            job = partial(run_slice, spark, self.spec, work, self.ledger.url, command.servers(self.spec))
+            job = partial(run_slice, spark, self.spec, work, self.ledger.url, servers())
             if vote:
                 process_slice(self.ledger, self.spec, work, job)
             else:
@@ -80,7 +87,7 @@ class DagRun:
         """Begin and process; return the slices that needed a Spark job."""
         return [part.number for part in self.begin().slices if self.process(part.number)]
 
-    def commit(self, opens: Open | None = None) -> None:
+    def commit(self, opens: Callable | None = None) -> None:
         outcome = commit(self.ledger, self.spec, claim_of(self.ledger, self.run), opens or command.opener(self.spec))
         assert isinstance(outcome, Committed), outcome
         settle(self.ledger, self.spec, self.run, succeeded=True)

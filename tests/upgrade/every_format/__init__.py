@@ -1,0 +1,1 @@
+"""One scenario that each storage format writes, and the current code continues."""
