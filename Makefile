@@ -166,8 +166,6 @@ lock:  ## update requirements.txt and the tests' locks from pyproject.toml
 	@awk '/^[a-z]/ { wanted = /^(uv|setuptools|cython)==/ } wanted' requirements.txt > .venv/installer.txt
 	@$(PY) -m pip install -q --disable-pip-version-check --no-deps --only-binary :all: --require-hashes -r .venv/installer.txt
 	@$(UV) install -q --no-deps --no-build-isolation --compile-bytecode --require-hashes -r requirements.txt
-	@# Version 0.1.0 was distributed as "ratchet" and owns the same files.
-	@$(UV) uninstall -q ratchet && rm -rf ratchet.egg-info
 	@$(UV) install -q --no-deps --no-build-isolation -e .
 	@# The checkout's own packages, `pipelines` and `jobs`, are not part of the distribution.
 	@printf '%s\n' "$$PWD/include" "$$PWD" > "$$($(PY) -c 'import site; print(site.getsitepackages()[0])')/ratchet-checkout.pth"

@@ -1,1 +1,1 @@
-"""The transforms of this checkout, and the application that spark-submit runs."""
+"""The transforms of this checkout."""

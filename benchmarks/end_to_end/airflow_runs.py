@@ -53,7 +53,7 @@ def write_project(folder: Path, workloads: Iterable[Workload], records: int) -> 
     package, dags = folder / PACKAGE, folder / "dags"
     package.mkdir(parents=True)
     dags.mkdir()
-    shutil.copy(CHECKOUT / "dags" / "pipeline_dags.py", dags)
+    shutil.copy(CHECKOUT / "benchmarks" / "dags" / "measured.py", dags)
     (package / "__init__.py").touch()
     for workload in workloads:
         for is_warmup in (True, False):

@@ -64,7 +64,7 @@ class Workload:
             dag.appear()
         if with_airflow:
             with psycopg.connect(stack.database_url("airflow")) as conn:
-                conn.execute("update dag set is_paused = true where dag_id = 'maintenance'")
+                conn.execute("update dag set is_paused = true where dag_id = 'ratchet_maintenance'")
 
     def produce(self, rows: int) -> None:
         self._version, self._rows = self._version + 1, rows

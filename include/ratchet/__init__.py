@@ -1,6 +1,5 @@
 """Exactly-once batch transactions over Kafka ranges, Spark jobs and PostgreSQL, run by Airflow."""
 
-from ratchet import aliases as aliases  # First: it installs the import hook for old paths.
 from ratchet.destinations.custom import Custom, TwoPhase
 from ratchet.destinations.delta_lake import DeltaLake
 from ratchet.destinations.files import Files

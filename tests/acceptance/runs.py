@@ -14,7 +14,7 @@ import httpx
 from tests.background import repeating
 from tests.until import DEADLINE_FACTOR, until
 
-MAINTENANCE = "maintenance"
+MAINTENANCE = "ratchet_maintenance"
 LESS_POLLING = {
     "AIRFLOW__DAG_PROCESSOR__MIN_FILE_PROCESS_INTERVAL": "600",
     # Beside other test processes, the CPU time of four scheduler loops a second matters more than their latency.

@@ -1,8 +1,6 @@
-"""The wheel's contents, its demo, and the upgrade from the 0.1.0 wheel."""
+"""The wheel's contents and its demo."""
 
-import json
 import re
-import shutil
 import signal
 import subprocess
 import zipfile
@@ -16,20 +14,10 @@ from tests.environments import find_python
 from tests.ledger.guides.example import blocks_of
 from tests.until import until
 
-from .installation import Shell, build_wheel, code_blocks, run
+from .installation import Shell, code_blocks, run
 
 pytestmark = pytest.mark.slow
 
-STATE = """python - <<'END' | tail -n 1
-import json
-from airflow.dag_processing.dagbag import BundleDagBag
-from airflow.plugins_manager import get_plugin_info
-from ratchet.spec.loading import load_pipelines
-
-bag = BundleDagBag("dags", bundle_path="dags")
-hashes = {name: spec.code_hash for name, spec in load_pipelines().items()}
-print(json.dumps([sorted(bag.dags), bag.import_errors, hashes, [each["name"] for each in get_plugin_info()]]))
-END"""
 KILLED = "It had written 27,004 flights of transaction 1; readers saw 0."
 
 
@@ -114,26 +102,3 @@ def test_stack_in_an_empty_directory_shows_a_spec_from_a_guide(scratch, wheel):
         assert "warning" not in shell.run("ratchet validate 2>&1; ratchet migrate")
         url = re.search(r"Airflow: (\S+)", output)[1] + "/api/v2/dags/payments"
         until("Airflow shows the DAG", lambda: httpx.get(url, timeout=60).is_success)
-
-
-@pytest.mark.all
-@pytest.mark.timeout(900)
-def test_the_documented_upgrade_from_the_old_wheel_keeps_specs_and_dags(scratch, wheel):
-    shell, old = Shell.create(scratch / "old-wheel", CHECKOUT / "requirements.txt"), scratch / "old-source"
-    run("git", "archive", "--output", scratch / "old.zip", "c728133", cwd=CHECKOUT)
-    shutil.unpack_archive(scratch / "old.zip", old)
-    for folder in ("dags", "plugins"):
-        shutil.copytree(old / folder, shell.directory / folder)
-    shell.env |= {"OLD": str(build_wheel(old)), "SOURCE": str(wheel), "AIRFLOW_HOME": str(shell.directory)}
-    shell.env["AIRFLOW__CORE__LOAD_EXAMPLES"] = "False"
-    written = shell.run("pip install --no-deps \"$OLD\"; ratchet init orders --columns 'id bigint' --transform --yes")
-    assert "site-packages/pipelines/orders.py" in written
-    before = json.loads(shell.run(STATE))
-    assert before[:2] == [["aircraft", "flights", "maintenance", "orders"], {}]
-
-    shell.run("".join(code_blocks("install.md", "## Upgrade from the 0.1.0 wheel")))
-
-    assert json.loads(shell.run(STATE)) == before
-    assert "airflow-provider-ratchet" in shell.run("pip check; ! pip show ratchet; airflow providers list -o plain")
-    assert "dags/pipelines/refunds.py" in shell.run("ratchet init refunds --columns 'id bigint' --yes")
-    assert not (shell.directory / "dags/ratchet_dags.py").exists(), "the copied files create the DAGs already"

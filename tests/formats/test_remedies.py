@@ -50,7 +50,7 @@ def test_wrong_unit_in_nested_and_local_values():
     for unit in ("millis", "seconds"):
         topic = Topic("t", value=Json(f"id int, v array<struct<at: timestamp({unit})>>"))
         (advised,) = with_time_advice(Pipeline(name="p", source=topic, sinks=[Append("t", columns="id int")]), [drift])
-        assert advised.suspect_times[0].is_corrected == (unit == "seconds") and advised.to_json() == drift.to_json()
+        assert advised.suspect_times[0].is_corrected == (unit == "seconds")
     local = Debezium("v timestamp(micros)", timezone="Asia/Tokyo")
     assert "timestamp(seconds)" in advice(opened(local, change({"v": SECONDS})))[0]
 

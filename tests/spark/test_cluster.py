@@ -91,7 +91,7 @@ class Submitted:
         command = [str(spark_home() / "bin" / "spark-submit"), "--master", url, "--jars", jars]
         for name, value in {**settings, **conf}.items():
             command += ["--conf", f"{name}={value}"]
-        command += [str(CHECKOUT / "jobs" / "process_slice.py"), token.pipeline]
+        command += [str(CHECKOUT / "include/ratchet/spark/process_slice.py"), token.pipeline]
         command += map(str, token.numbers)
         env = {
             **os.environ,

@@ -81,7 +81,7 @@ def test_dags_that_are_paused_or_not_there(airflow):
         until("Airflow has the DAGs", lambda: http.get("/dags/aircraft").is_success, 90)
         found = of_airflow(airflow, "aircraft")
         assert {each.severity for each in found.values()} == {Severity.OK}, found
-        for name, about in (("aircraft", "aircraft"), ("maintenance", None)):
+        for name, about in (("aircraft", "aircraft"), ("ratchet_maintenance", None)):
             http.patch(f"/dags/{name}", json={"is_paused": True}).raise_for_status()
             paused = of_airflow(airflow, "aircraft")["dag", about]
             assert paused.severity is Severity.WARNING and "is paused" in paused.what

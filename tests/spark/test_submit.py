@@ -85,7 +85,7 @@ def submit(
     command = [str(spark_home() / "bin" / "spark-submit"), "--master", master, "--driver-memory", "768m"]
     command += ["--conf", "spark.ui.enabled=false"]
     command += ["--jars", ",".join(map(str, prerequisites.jars(CHECKOUT, "spark")))]
-    command += [str(CHECKOUT / "jobs" / "process_slice.py"), token.pipeline]
+    command += [str(CHECKOUT / "include/ratchet/spark/process_slice.py"), token.pipeline]
     command += map(str, token.numbers)
     env = {
         **{name: value for name, value in os.environ.items() if not name.startswith("SPARK_")},

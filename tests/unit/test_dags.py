@@ -62,25 +62,26 @@ def dag():
     return make_dag(SPEC)
 
 
-def parse(package: str, file: str, path: Path) -> subprocess.CompletedProcess:
+def parse(package: str, path: Path) -> subprocess.CompletedProcess:
     """Run a DAG file as Airflow does, in a process of its own, and print what it defines and imports."""
     code = (
         "import runpy, sys, json, airflow.sdk\n"
-        f"found = runpy.run_path({str(ROOT / 'dags' / file)!r})\n"
+        f"found = runpy.run_path({str(ROOT / 'dags' / 'ratchet_dags.py')!r})\n"
         "clients = {'kafka', 'pyspark', 'psycopg'} & set(sys.modules)\n"
         "dags = sorted(n for n, v in found.items() if type(v).__name__ == 'DAG')\n"
         "print(json.dumps({'dags': dags, 'clients': sorted(clients)}))\n"
+        "if broken := found.get('ratchet_broken_specs'): sys.exit(broken.get_task('report').report)\n"
     )
     env = {**os.environ, "RATCHET_PIPELINES": package, "PYTHONPATH": str(path)}
     return subprocess.run([sys.executable, "-c", code], env=env, capture_output=True, text=True, timeout=60)
 
 
 def test_each_spec_is_a_dag_and_no_client_library_is_imported(tmp_path):
-    done = parse("pipelines", "pipeline_dags.py", tmp_path)
+    done = parse("pipelines", tmp_path)
     assert done.returncode == 0, done.stderr
     said = json.loads(done.stdout.splitlines()[-1])
     specs = {p.stem for p in (ROOT / "include" / "pipelines").glob("*.py")} - {"__init__"}
-    assert set(said["dags"]) == specs and said["clients"] == []
+    assert set(said["dags"]) == {*specs, "ratchet_maintenance"} and said["clients"] == []
 
 
 @pytest.mark.all
@@ -93,10 +94,9 @@ def test_a_broken_spec_names_module_and_field_and_hides_no_other(tmp_path):
     (package / "bad_field.py").write_text(good.replace("max_in_flight=4", "max_in_flight=0"))
     (package / "bad_syntax.py").write_text("PIPELINE = (")
     (package / "same_table.py").write_text(good.replace('name="flights"', 'name="again"', 1))
-    done = parse("mine", "pipeline_dags.py", tmp_path)
-    assert json.loads(done.stdout.splitlines()[-1])["dags"] == ["flights"], done.stderr
-    broken = parse("mine", "broken_specs.py", tmp_path)
-    assert broken.returncode != 0
+    broken = parse("mine", tmp_path)
+    dags = json.loads(broken.stdout.splitlines()[-1])["dags"]
+    assert dags == ["flights", "ratchet_broken_specs", "ratchet_maintenance"], broken.stderr
     assert "mine.bad_field: Pipeline.max_in_flight: " in broken.stderr
     assert "mine.bad_syntax: cannot be imported: SyntaxError" in broken.stderr
     assert "mine.same_table: Pipeline.sinks: table 'flights' belongs to pipeline 'flights'" in broken.stderr
@@ -400,17 +400,16 @@ print(*sorted(name for name in sys.modules if name in ("kafka", "pyspark", "psyc
 @pytest.mark.slow
 @pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
-    ("file", "wanted", "dags", "specs"),
+    ("wanted", "dags", "specs"),
     [
-        ("pipeline_dags.py", None, {"aircraft", "flights"}, ["pipelines.aircraft", "pipelines.flights"]),
-        ("pipeline_dags.py", "flights", {"flights"}, ["pipelines.flights"]),
-        ("maintenance.py", None, {"dag"}, []),
-        ("maintenance.py", "maintenance", {"dag"}, []),
+        (None, {"aircraft", "flights", "ratchet_maintenance"}, ["pipelines.aircraft", "pipelines.flights"]),
+        ("flights", {"flights"}, ["pipelines.flights"]),
+        ("ratchet_maintenance", {"ratchet_maintenance"}, []),
     ],
 )
-def test_a_file_that_is_parsed_for_one_dag_reads_and_builds_no_other(file, wanted, dags, specs):
+def test_a_file_that_is_parsed_for_one_dag_reads_and_builds_no_other(wanted, dags, specs):
     env = dict(os.environ) | ({"_AIRFLOW_PARSING_CONTEXT_DAG_ID": wanted} if wanted else {})
-    command = [sys.executable, "-c", PARSED, str(CHECKOUT / "dags" / file)]
+    command = [sys.executable, "-c", PARSED, str(CHECKOUT / "dags" / "ratchet_dags.py")]
     done = subprocess.run(command, env=env, capture_output=True, text=True, check=True)
     built, read, libraries = done.stdout.splitlines()[-3:]
     assert (set(built.split()) - {"found"}, read.split(), libraries) == (dags, specs, "")

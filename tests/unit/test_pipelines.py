@@ -86,7 +86,6 @@ def test_a_valid_spec_needs_only_four_fields():
         ({"schedule": "@daily", "runs": Arrivals()}, "runs: cannot be combined with schedule"),
         ({"runs": "records"}, "Pipeline.runs"),
         ({"runs": Arrivals(min_records=1_000_001)}, "runs: min_records must not exceed max_records"),
-        ({"name": "maintenance"}, "maintenance is reserved for ratchet's maintenance DAG"),
         ({"gates": [MaxChange("ordres", 2)]}, "gates: MaxChange names 'ordres'"),
         ({"gates": [MaxDeadLetters(0.1), MaxDeadLetters(0.1)]}, "gates: two gates have the same name"),
         ({"schedule": 5}, "Pipeline.schedule"),

@@ -16,11 +16,11 @@ from ratchet.airflow.optimize import optimize_dag
 from ratchet.airflow.run import START
 from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
 from ratchet.operate.project.pipeline_warnings import PipelineWarnings
+from ratchet.spec.dag import MAINTENANCE_DAG
 from ratchet.spec.loading import load_pipeline, modules, read_specs
 from ratchet.spec.periods import PERIODS_DAG
 from ratchet.spec.pipeline import Pipeline
 
-MAINTENANCE = "ratchet_maintenance"
 BROKEN_SPECS = "ratchet_broken_specs"
 
 
@@ -31,36 +31,22 @@ def create_dags() -> dict[str, DAG]:
     `ratchet_broken_specs`, which exists only while there are any. A running task builds only its own DAG.
     """
     wanted = get_parsing_context().dag_id
-    if wanted == MAINTENANCE:
-        return {MAINTENANCE: _maintenance_dag()}
     if wanted == BROKEN_SPECS:
-        return {BROKEN_SPECS: _broken_specs_dag(spec_problems())}
-    dags, problems = pipeline_dags()
-    if not wanted:
-        dags[MAINTENANCE] = _maintenance_dag()
-    if problems:
-        dags[BROKEN_SPECS] = _broken_specs_dag(problems)
-    return dags
-
-
-def pipeline_dags() -> tuple[dict[str, DAG], list[str]]:
-    """Return the DAGs of the pipelines, lake upkeep and periods by id, and a message for each invalid spec."""
-    if wanted := get_parsing_context().dag_id:
-        build = {OPTIMIZE_DAG: optimize_dag, PERIODS_DAG: periods_dag}.get(wanted)
-        return {wanted: build() if build else make_dag(load_pipeline(wanted))}, []
+        specs, problems = read_specs()
+        return {BROKEN_SPECS: _broken_specs_dag(problems + _build(specs)[1])}
+    if wanted:
+        build = {MAINTENANCE_DAG: _maintenance_dag, OPTIMIZE_DAG: optimize_dag, PERIODS_DAG: periods_dag}.get(wanted)
+        return {wanted: build() if build else make_dag(load_pipeline(wanted))}
     specs, problems = read_specs()
     dags, rejections = _build(specs)
     if any(map(with_upkeep, specs.values())):
         dags[OPTIMIZE_DAG] = optimize_dag()
     if any(spec.close for spec in specs.values()):
         dags[PERIODS_DAG] = periods_dag()
-    return dags, problems + rejections
-
-
-def spec_problems() -> list[str]:
-    """Return a message for each spec that gets no DAG, without registering any DAG."""
-    specs, problems = read_specs()
-    return problems + _build(specs)[1]
+    dags[MAINTENANCE_DAG] = _maintenance_dag()
+    if problems or rejections:
+        dags[BROKEN_SPECS] = _broken_specs_dag(problems + rejections)
+    return dags
 
 
 def _build(specs: dict[str, Pipeline]) -> tuple[dict[str, DAG], list[str]]:
@@ -68,9 +54,8 @@ def _build(specs: dict[str, Pipeline]) -> tuple[dict[str, DAG], list[str]]:
     problems: list[str] = []
     warnings = PipelineWarnings(specs.values())
     for name, spec in specs.items():
-        problem = (
-            "This DAG id is reserved. Rename the pipeline." if name in (MAINTENANCE, BROKEN_SPECS) else fault(spec)
-        )
+        is_reserved = name in (MAINTENANCE_DAG, BROKEN_SPECS)
+        problem = "This DAG id is reserved. Rename the pipeline." if is_reserved else fault(spec)
         if problem is None:
             try:
                 # A registered DAG that turns out to be invalid would be an import error of the file.
@@ -85,10 +70,7 @@ def _build(specs: dict[str, Pipeline]) -> tuple[dict[str, DAG], list[str]]:
 
 
 def _maintenance_dag() -> DAG:
-    dag = maintenance_dag(len(modules()), dag_id=MAINTENANCE)
-    # Airflow pauses new DAGs by default, and nobody would think of triggering this one.
-    dag.is_paused_upon_creation = False
-    return dag
+    return maintenance_dag(len(modules()))
 
 
 def _broken_specs_dag(problems: list[str]) -> DAG:

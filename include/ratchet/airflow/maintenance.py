@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
@@ -22,6 +22,7 @@ from ratchet.airflow.run_launcher import CANCELLED, REPLAY, begins_to_come, run_
 from ratchet.errors import BrokerUnreachable, GroupHasMembers, Locked, NotGranted, RatchetError, UnknownTopic
 from ratchet.ledger.work import Run, counted, turn_of
 from ratchet.logs import about, get_logger, quiet_clients
+from ratchet.spec.dag import MAINTENANCE_DAG
 from ratchet.spec.loading import read_specs
 from ratchet.spec.pipeline import Pipeline
 
@@ -64,20 +65,18 @@ but loses no data.
 """
 
 
-def maintenance_dag(
-    pipelines: int | Iterable[Pipeline] = (), dag_id: str = "maintenance", *, specs: Iterable[Pipeline] = ()
-) -> DAG:
-    """A task for each 500 pipelines, given as their number or their specs. Nothing is read or connected to here."""
-    if not isinstance(pipelines, int):
-        pipelines = len([*pipelines, *specs])
+def maintenance_dag(pipelines: int) -> DAG:
+    """A task for each 500 pipelines. Nothing is read or connected to here."""
     with DAG(
-        dag_id,
-        dag_display_name=dag_id.replace("ratchet_maintenance", "ratchet maintenance"),
+        MAINTENANCE_DAG,
+        dag_display_name="ratchet maintenance",
         description="Recovers unfinished work and cleans up for all ratchet pipelines",
         schedule="* * * * *",
         start_date=START,
         catchup=False,
         max_active_runs=1,
+        # Airflow pauses new DAGs by default, and nobody would think of triggering this one.
+        is_paused_upon_creation=False,
         # Else one whose task is never started, for whatever reason, would be the last.
         dagrun_timeout=timedelta(minutes=15),
         tags=["ratchet"],

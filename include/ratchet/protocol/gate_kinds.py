@@ -87,11 +87,6 @@ class MaxDeadLetters(Gate, frozen=True):
     def title(self) -> str:
         return f"at most {self.ratio:.4g} of the records are dead letters"
 
-    @property
-    def name(self) -> str:
-        """An earlier name of `title`."""
-        return self.title
-
     def ask(self, conn: Connection, of: Prepared) -> Answer:
         dead, records = of.rows(DEAD_LETTERS), of.records + of.erased
         ratio = dead / records if records else 0.0
@@ -117,11 +112,6 @@ class MaxChange(Gate, frozen=True):
     @property
     def title(self) -> str:
         return f"rows of {self.sink} change by {self.factor:.4g} at most"
-
-    @property
-    def name(self) -> str:
-        """An earlier name of `title`."""
-        return self.title
 
     def misfit(self, sinks: Sequence[DeclaredSink]) -> str | None:
         for sink in sinks:

@@ -347,10 +347,6 @@ class Sink(DeclaredSink, ABC, frozen=True):
     def fold(self, conn: Connection, of: Delta) -> Applied:
         """Make the delta part of what readers see, together with the head that the caller moves."""
 
-    def cannot_add_to(self, before: Voted) -> str | None:
-        """Return None, because a release can add rows after any column change. Kept for compatibility."""
-        return None
-
     @abstractmethod
     def replace(self, conn: Connection, of: Delta, head: int) -> Touched | Taken | None:
         """Put a revision's rows in place of the older ones in the delta table; the caller holds the lock on rows.

@@ -30,15 +30,6 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 
-class _KeyColumns(tuple[Column, ...]):
-    """Keeps `dict(upsert)` working, which calls any attribute named `keys` and then looks up the results."""
-
-    field_names: tuple[str, ...]
-
-    def __call__(self) -> tuple[str, ...]:
-        return self.field_names
-
-
 @dataclass(frozen=True, kw_only=True)
 class _Moved(Touched):
     """The result of `replace` without an order column."""
@@ -86,16 +77,6 @@ class Upsert(Keyed, frozen=True):
     @property
     def key_columns(self) -> tuple[Column, ...]:
         return parse_columns(self.key)
-
-    @property
-    def keys(self) -> tuple[Column, ...]:
-        """An earlier name of `key_columns`."""
-        columns = _KeyColumns(self.key_columns)
-        columns.field_names = tuple(type(self).model_fields)
-        return columns
-
-    def __getitem__(self, field: str) -> object:
-        return vars(self)[field]
 
     @property
     def fields(self) -> tuple[Column, ...]:

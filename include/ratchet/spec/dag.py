@@ -8,9 +8,10 @@ from typing import Annotated, Any, ClassVar, Self, cast
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
-from ratchet.spec.durations import capped, note_bare_numbers
+from ratchet.spec.durations import capped, without_unit
 from ratchet.spec.reference import References
 
+MAINTENANCE_DAG = "ratchet_maintenance"
 _ORDER = "the ledger controls ordering and admission. Remove this argument"
 _SLOTS = "a commit waiting for its turn could block the others. Limit tasks with a pool or max_in_flight"
 _DATES = "a pipeline has no start or end date. Pause the DAG, or set Pipeline.schedule"
@@ -40,10 +41,11 @@ class _Passed(BaseModel, frozen=True):
 
     @model_validator(mode="wrap")
     @classmethod
-    def _note_bare_numbers(cls, given: object, validate: Callable[[object], Self]) -> Self:
+    def _have_units(cls, given: object, validate: Callable[[object], Self]) -> Self:
         arguments = validate(given)
-        if isinstance(given, Mapping):
-            note_bare_numbers(arguments, cast("Mapping[str, object]", given))
+        values = cast("Mapping[str, object]", given if isinstance(given, Mapping) else {})
+        if problems := "; ".join(without_unit(arguments, values)):
+            raise ValueError(problems)
         return arguments
 
     @property

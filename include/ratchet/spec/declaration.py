@@ -8,7 +8,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from ratchet.errors import SpecError
 from ratchet.spec.columns import TABLE, parse_columns
-from ratchet.spec.durations import note_bare_numbers
+from ratchet.spec.durations import without_unit
 
 LONGEST_NAME = 63
 """PostgreSQL's limit for a name, in bytes."""
@@ -39,7 +39,8 @@ class Declaration(BaseModel, frozen=True):
                 for e in error.errors()
             )
             raise SpecError(problems) from None
-        note_bare_numbers(self, data)
+        if problems := "; ".join(f"{kind}.{each}" for each in without_unit(self, data)):
+            raise SpecError(problems)
 
     @classmethod
     def positional(cls) -> list[str]:

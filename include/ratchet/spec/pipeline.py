@@ -189,8 +189,6 @@ class Pipeline(Declaration, frozen=True):
         return self
 
     def _problems(self) -> Iterator[str]:
-        if self.name == "maintenance":
-            yield ("name: maintenance is reserved for ratchet's maintenance DAG")
         for branch in self.branches:
             prefix = f"route {branch.source.title!r}: " if self.routes else ""
             yield from (prefix + problem for problem in branch._source_problems())

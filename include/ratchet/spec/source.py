@@ -392,11 +392,6 @@ class Topic(Declaration, frozen=True):
                 return self.begin
 
     @property
-    def key_column(self) -> Column | None:
-        """The first of `key_columns`, for programs from when a key had only one."""
-        return next(iter(self.key_columns), None)
-
-    @property
     def key_columns(self) -> tuple[Column, ...]:
         """The columns that come from the key; none if it is not declared."""
         if self.key is None:

@@ -93,10 +93,7 @@ class Drift:
         return replace(cls(**stored), undeclared=undeclared, vanished=vanished, suspect_times=suspects)
 
     def to_json(self) -> dict[str, Any]:
-        """Omit the advice and an empty `suspect_times`, which the processes of earlier releases could not read."""
-        stored = {name: value for name, value in asdict(self).items() if name != "suspect_times"}
-        suspects = [{"column": s.column, "unit": s.unit, "timezone": s.timezone} for s in self.suspect_times]
-        return {**stored, "suspect_times": suspects} if suspects else stored
+        return asdict(self)
 
     @property
     def has_findings(self) -> bool:

@@ -9,7 +9,7 @@ from ratchet.dev.stack import CHECKOUT, Stack
 from ratchet.operate.migrate import migrate
 from ratchet.spec.periods import PERIODS_DAG
 from tests.acceptance.conftest import BUNDLES
-from tests.acceptance.runs import LESS_POLLING
+from tests.acceptance.runs import LESS_POLLING, MAINTENANCE
 from tests.acceptance.transforms import HOLDS
 from tests.until import until
 from tests.upgrade.releases import FORMAT_3, extract, python
@@ -61,7 +61,7 @@ def deployed(servers, holds, scratch):
 
     def start(name):
         pipeline = pipelines[name]
-        for dag in (name, "maintenance"):
+        for dag in (name, MAINTENANCE):
             pipeline.find_dag(dag)
             pipeline.pause(False, dag)
         if isinstance(pipeline.spec.runs, Arrivals):

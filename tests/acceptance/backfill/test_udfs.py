@@ -19,7 +19,7 @@ def failure_note(pipeline, **conf):
 
 
 def wait_for_retry(pipeline):
-    pipeline.pause(False, "maintenance")
+    pipeline.pause(False, "ratchet_maintenance")
     with pipeline.triggering():
         until("automatic runs have loaded all records", lambda: len(pipeline.values()) == len(pipeline.history), 400)
     until("the runs have ended", lambda: not pipeline.active(), 180)

@@ -12,11 +12,10 @@ import psycopg
 from kafka import KafkaAdminClient, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
 
-from tests.acceptance.runs import Runs
+from tests.acceptance.runs import MAINTENANCE, Runs
 from tests.until import until
 
 PARTITIONS = 3
-MAINTENANCE = "ratchet_maintenance"
 
 
 class Project(Runs):

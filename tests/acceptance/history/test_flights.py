@@ -12,8 +12,6 @@ import pytest
 from tests.acceptance.test_recovery import kill
 from tests.until import until
 
-from .project import MAINTENANCE
-
 pytestmark = [pytest.mark.all, pytest.mark.timeout(3600)]
 
 ZONE = ZoneInfo("America/New_York")
@@ -121,7 +119,7 @@ def test_year_of_flights(project, registry):
         check(flights, frame, factor)
 
     deploy(flights, 1609, latest=True)
-    with flights.triggering(MAINTENANCE):
+    with flights.triggering():
         flights.ratchet("replay flights --stale --reason 'fill latest' --wait")
     check(flights, frame, 1609, latest=True)
 
@@ -129,7 +127,7 @@ def test_year_of_flights(project, registry):
     assert (frame["tailnum"][frame["month"] == 3] == AIRCRAFT).any()
     frame = frame[frame["tailnum"] != AIRCRAFT]
     delivered = "select sum(n) from carriers_copy"
-    with flights.triggering(MAINTENANCE):
+    with flights.triggering():
         until("it is erased", lambda: flights.query(delivered) == [(len(frame),)] and not flights.active(), 900)
     check(flights, frame, 1609, latest=True)
     deploy(flights, 1610, latest=True)

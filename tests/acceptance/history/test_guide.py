@@ -10,8 +10,6 @@ from ratchet.dev.stack import CHECKOUT
 from tests.acceptance.followed import BLOCK
 from tests.ledger.guides.example import Block
 
-from .project import MAINTENANCE
-
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
 
 
@@ -44,12 +42,12 @@ def test_guide(project):
     assert totals() == corrected
 
     fees.deploy(fees=spec.replace("cents * 2 div 100", blocks("sql")[-1].strip()))
-    with fees.triggering(MAINTENANCE):
+    with fees.triggering():
         fees.ratchet(replay)
     assert totals() == dated
 
     fees.deploy(fees=spec)
-    with fees.triggering(MAINTENANCE):
+    with fees.triggering():
         fees.ratchet(replay)
     assert totals() == reverted
     assert "2026-02-27" in fees.ratchet(status)

@@ -19,7 +19,7 @@ from tests.page.browsing import shot
 from tests.table_changes import POSITION, Changes, Layout, changes, parse_preview, read_tables
 from tests.until import until
 
-from .project import MAINTENANCE, Project
+from .project import Project
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
 
@@ -169,7 +169,7 @@ def test_preview_backfill_undo_and_erase(baskets):
     command = "erase baskets kept_records customer=17 --reason request"
     text = baskets.ratchet(f"{command} --dry-run")
     assert baskets.tables() == loaded
-    with baskets.observed() as erasure, baskets.triggering(MAINTENANCE):
+    with baskets.observed() as erasure, baskets.triggering():
         baskets.ratchet(f"{command} --yes")
         until("the customer is gone", lambda: not baskets.query("select from lines where customer = 17"), 600)
     assert erasure.changes["lines"].rows > 3, "the new departments reach other customers' rows"

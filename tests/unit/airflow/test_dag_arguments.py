@@ -189,12 +189,12 @@ def test_a_name_that_cannot_be_imported_is_found_and_hides_no_other_pipeline(tmp
         "import os, runpy, sys\n"
         "os.environ['RATCHET_PIPELINES'] = 'mine'\n"
         f"sys.path.insert(0, {str(tmp_path)!r})\n"
-        f"found = runpy.run_path({str(ROOT / 'dags' / 'pipeline_dags.py')!r})\n"
+        f"found = runpy.run_path({str(ROOT / 'dags' / 'ratchet_dags.py')!r})\n"
         "print(sorted(n for n, v in found.items() if type(v).__name__ == 'DAG'))\n"
-        f"runpy.run_path({str(ROOT / 'dags' / 'broken_specs.py')!r})\n"
+        "sys.exit(found['ratchet_broken_specs'].get_task('report').report)\n"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60)
-    assert done.stdout.splitlines()[-1] == "['good']", done.stderr
+    assert done.stdout.splitlines()[-1] == "['good', 'ratchet_broken_specs', 'ratchet_maintenance']", done.stderr
     assert "late: Pipeline.airflow.deadline: 'nowhere:late' cannot be imported: ModuleNotFoundError" in done.stderr
     assert "silent: Pipeline.on_halt: 'nowhere:page' cannot be imported: ModuleNotFoundError" in done.stderr
 

@@ -9,7 +9,8 @@ from ratchet import Append, Json, Pipeline, Topic
 from ratchet.airflow import connections
 from ratchet.errors import SettingsError
 from ratchet.values.ignored_settings import WARNINGS
-from tests.surface.connections import IGNORED, PLAIN, REFUSED, resolve, title
+
+from .logins import IGNORED, PLAIN, REFUSED, resolve, title
 
 
 @pytest.fixture

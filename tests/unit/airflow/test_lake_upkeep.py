@@ -33,5 +33,5 @@ def test_the_dag_exists_only_with_upkeep(monkeypatch, upkeep, wanted):
         monkeypatch.setattr(f"{module}.read_specs", lambda: (specs, []))
     for module in ("ratchet.airflow.dags", "airflow.sdk"):
         monkeypatch.setattr(f"{module}.get_parsing_context", lambda: SimpleNamespace(dag_id=wanted))
-    for defined in (dags.create_dags(), runpy.run_path(str(CHECKOUT / "dags" / "pipeline_dags.py"))):
+    for defined in (dags.create_dags(), runpy.run_path(str(CHECKOUT / "dags" / "ratchet_dags.py"))):
         assert ("ratchet-optimize" in defined, "orders" in defined) == (upkeep, not wanted)

@@ -59,13 +59,12 @@ def test_pyspark_must_equal_its_client(monkeypatch):
     ("dags", "severity", "text"),
     [
         ({"ratchet_maintenance": "active"}, "ok", "DAG ratchet_maintenance"),
-        ({"maintenance": "active"}, "ok", "DAG maintenance"),
-        ({"ratchet_maintenance": "paused", "maintenance": "active"}, "warning", "DAG ratchet_maintenance"),
-        ({"ratchet_maintenance": "stale", "maintenance": "paused"}, "warning", "DAG maintenance"),
+        ({"ratchet_maintenance": "paused"}, "warning", "DAG ratchet_maintenance"),
+        ({"maintenance": "active"}, "fault", "/dags/ratchet_maintenance"),
         ({}, "fault", "/dags/ratchet_maintenance"),
     ],
 )
-def test_the_maintenance_dag_is_found_under_either_id(dags, severity, text):
+def test_the_maintenance_dag_is_checked(dags, severity, text):
     class Api:
         def get(self, path):
             if not (state := dags.get(path.removeprefix("dags/"))):

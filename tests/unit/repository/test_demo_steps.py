@@ -116,30 +116,3 @@ def test_no_bug_without_a_backfill(tmp_path, spec, seen_by_servers, edited):
     correction.sync_code()
     assert not correction.is_possible
     assert seen_by_servers("flights") == job.read_text()
-
-
-@pytest.mark.parametrize("release", ["837a62c5", "5430132e", "89869697", "d0215de2"])
-@pytest.mark.parametrize("edit", ["", "# Edited.\n"])
-def test_only_unedited_files_are_upgraded(tmp_path, release, edit):
-    project.create(tmp_path)
-    expected = {}
-    for package, template in (("ratchet_pipelines", "spec"), ("ratchet_jobs", "transform")):
-        file = tmp_path / "dags" / package / "flights.py"
-        name = f"{release}:include/ratchet/dev/demo/templates/flights_{template}.template"
-        old = subprocess.check_output(["git", "show", name], cwd=CHECKOUT, text=True) + edit
-        expected[file] = old if edit else file.read_text()
-        file.write_text(old)
-    project.create(tmp_path)
-    assert {file: file.read_text() for file in expected} == expected
-
-
-def test_job_that_imported_its_correction_is_upgraded(tmp_path):
-    project.create(tmp_path)
-    job, name = (
-        tmp_path / "dags/ratchet_jobs/flights.py",
-        "include/ratchet/dev/demo/templates/flights_transform.template",
-    )
-    job.write_bytes(subprocess.check_output(["git", "show", f"d013d940:{name}"], cwd=CHECKOUT))
-    job.with_name("flights_correction.py").touch()
-    project.create(tmp_path)
-    assert job.read_text() == (CHECKOUT / "jobs/flights.py").read_text()

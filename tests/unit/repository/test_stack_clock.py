@@ -4,7 +4,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 
 import psutil
 import pytest
@@ -18,7 +17,6 @@ from tests.until import until
 pytestmark = pytest.mark.slow
 
 SHIFTS = [-3600, 6]
-HOLDS_LOCK = "import sys, time; lock = open(sys.argv[1], 'a'); print(flush=True); time.sleep(60)"
 
 
 @pytest.fixture
@@ -56,25 +54,11 @@ def test_stop_ends_the_workers(tmp_path, set_clock, shift):
     assert not psutil.pid_exists(pid) or not alive(psutil.Process(pid))
 
 
-@pytest.mark.parametrize("shift", [0, *SHIFTS])
-def test_down_stops_an_earlier_release(tmp_path, set_clock, shift):
-    with subprocess.Popen([sys.executable, "-c", HOLDS_LOCK, tmp_path / "lock"], stdout=subprocess.PIPE) as process:
-        try:
-            process.stdout.readline()
-            started = psutil.Process(process.pid).create_time()
-            (tmp_path / "supervisor.pid").write_text(json.dumps([process.pid, started]))
-            set_clock(shift)
-            assert down(tmp_path).startswith("stopped") and not psutil.pid_exists(process.pid)
-        finally:
-            process.kill()
-
-
-@pytest.mark.parametrize("shift", [None, *SHIFTS])
+@pytest.mark.parametrize("shift", SHIFTS)
 def test_leftovers_are_ended(tmp_path, session, set_clock, shift):
-    """Without a shift, the record is that of an earlier release."""
-    started = StartTime.of(session.pid) if shift else [psutil.Process(session.pid).create_time()]
+    started = StartTime.of(session.pid)
     (tmp_path / "processes.json").write_text(json.dumps([["script", session.pid, *started]]))
-    set_clock(shift or 0)
+    set_clock(shift)
     Supervisor(tmp_path / "processes.json", print).end_leftovers()
     until("the process has ended", lambda: not psutil.pid_exists(session.pid), 5)
 

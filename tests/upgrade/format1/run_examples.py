@@ -4,29 +4,24 @@ The run named "prepared" stops before its commit.
 """
 
 import sys
-from importlib.util import find_spec
+from functools import partial
 
-from ratchet.specs import load_pipelines
+from ratchet.spark import engine
+from tests.upgrade.releases import moved
 
-from ratchet.spark.engine import driver_session
+load_pipelines = moved("spec.loading", "specs").load_pipelines
+Ledger, Run = moved("ledger.connection", "ledger").Ledger, moved("ledger.work", "transaction").Run
+Kafka, take_try = moved("source.kafka", "kafka").Kafka, moved("protocol.votes", "votes").take_try
+begin, commit = moved("protocol.begin", "begin").begin, moved("protocol.commit", "commit").commit
 
-if find_spec("ratchet.protocol"):
-    from ratchet.ledger.connection import Ledger
-    from ratchet.ledger.work import Run
-    from ratchet.legacy import process_slice
-    from ratchet.protocol.begin import begin
-    from ratchet.protocol.commit import commit
-    from ratchet.protocol.votes import take_try
-    from ratchet.source.kafka import Kafka
-else:
-    from ratchet.begin import begin
-    from ratchet.commit import commit
-    from ratchet.kafka import Kafka
-    from ratchet.transaction import Run
-    from ratchet.votes import take_try
 
-    from ratchet.ledger import Ledger
-    from ratchet.spark.engine import process_slice
+def process_slice(spark, ledger, spec, work, properties):
+    if hasattr(engine, "process_slice"):
+        return engine.process_slice(spark, ledger, spec, work, properties)
+    job = partial(
+        moved("spark.slice").run_slice, spark, spec, work, ledger.url, moved("spark.servers").Servers(properties)
+    )
+    return moved("protocol.process").process_slice(ledger, spec, work, job)
 
 
 def run_once(spark, ledger, properties, spec, run):
@@ -43,7 +38,7 @@ def run_once(spark, ledger, properties, spec, run):
 
 
 def main(url, brokers, *runs):
-    with Ledger(url) as ledger, driver_session("examples") as spark:
+    with Ledger(url) as ledger, engine.driver_session("examples") as spark:
         for spec in load_pipelines().values():
             for run_id, clears in (run.split(":") for run in runs):
                 run_once(spark, ledger, {"bootstrap.servers": brokers}, spec, Run(spec.name, run_id, int(clears)))

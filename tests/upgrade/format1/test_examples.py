@@ -1,4 +1,4 @@
-"""The unchanged example specs of format 1 continue after the upgrade, on real Kafka and Spark."""
+"""The example specs of format 1 continue after the upgrade and its edit of their import, on real Kafka and Spark."""
 
 import json
 import sys
@@ -34,6 +34,8 @@ def publish(properties):
 @pytest.mark.timeout(1200)
 def test_the_example_pipelines_continue_after_the_upgrade(old_tree, ledger_url, scratch, tmp_path):
     project = releases.extract(releases.FORMAT_1, tmp_path, "include/pipelines", "jobs")
+    for spec in project.glob("include/pipelines/*.py"):
+        spec.write_text(spec.read_text().replace("from ratchet.pipeline import", "from ratchet import"))
     jars = ",".join(map(str, (releases.CHECKOUT / ".jars/spark").glob("*.jar")))
     options = "--master local[1] --conf spark.ui.enabled=false --conf spark.sql.shuffle.partitions=1"
     environment = {
@@ -55,7 +57,11 @@ def test_the_example_pipelines_continue_after_the_upgrade(old_tree, ledger_url, 
         assert "upgraded from 0001 " in ratchet(project, "migrate")
         for name in ("flights", "aircraft"):
             ratchet(project, "verify", name)
-        releases.python(project, *run, "adopting:0", "new:0", "first:1", **environment)
+        # Format 1 recorded no formats, so its rows are replaced only with the operator's consent.
+        releases.python(project, *run, "adopting:0", "new:0", **environment)
+        for name in ("flights", "aircraft"):
+            ratchet(project, "replay", name, "--stale", "--accept-loss", "--reason", "upgraded")
+        releases.python(project, *run, "replay:0", **environment)
     for name in ("flights", "aircraft"):
         ratchet(project, "verify", name)
 

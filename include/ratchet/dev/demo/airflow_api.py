@@ -45,7 +45,7 @@ class Dag:
         self._request("PATCH", self._path, {"is_paused": False})
 
     def _is_parsed(self) -> bool:
-        # The database may still describe the DAG as an earlier release defined it.
+        # The database may still describe the DAG as it was before the last edit of its spec.
         dags = self._request("GET", f"dags?dag_id_pattern={self._name}")["dags"]
         parsed = next((dag["last_parsed_time"] for dag in dags if dag["dag_id"] == self._name), None)
         return parsed is not None and datetime.fromisoformat(parsed).timestamp() > psutil.Process().create_time()

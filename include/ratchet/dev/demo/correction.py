@@ -87,12 +87,8 @@ class Correction:
         )
         with self._ledger.begin() as conn:
             rows = conn.execute(query.order_by(t.revision)).all()
-        correct = {self._spec.code_hash} if self.file else set[str]()
-        if self._before.exists():
-            # An earlier version of the demo deployed its correction with another code hash.
-            correct |= {row.code_hash for row in rows} - {row.code_hash for row in rows if row.revision == 0}
         latest = {row.txid: row.code_hash for row in rows}
-        return {txid for txid, code_hash in latest.items() if code_hash in correct}
+        return {txid for txid, code_hash in latest.items() if self.file and code_hash == self._spec.code_hash}
 
 
 def txids_of(ledger: Ledger, pipeline: str, records: pd.DataFrame) -> pd.Series:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from hashlib import sha256
 from pathlib import Path
 
 from ratchet.errors import StackError
@@ -11,12 +10,10 @@ from ratchet.operate.project.scaffold import write
 
 TEMPLATES = Path(__file__).with_name("templates")
 """Symbolic links to the checkout's specs and job. A wheel has copies in their place."""
-_OUTDATED = ("3b91db3848ab", "4b94f6dbdf66", "929e465a3228", "ae29b1e4fd2d", "c38666325609", "e0688c5d91d0")
-"""SHA-256 prefixes of the flights templates of earlier releases, with which the demo cannot run its correction."""
 
 
 def create(directory: Path) -> None:
-    """Write the demo's specs, transform and DAG file, keeping those that the user has edited.
+    """Write the demo's specs, transform and DAG file, keeping those that exist.
 
     Raises:
         StackError: The directory holds another project, whose Airflow would pick up the demo's DAGs.
@@ -28,12 +25,9 @@ def create(directory: Path) -> None:
         layout.specs / "flights.py": "flights_spec",
         layout.transforms / "flights.py": "flights_transform",
     }
-    for path, name in templates.items():
-        if path.exists() and sha256(path.read_bytes()).hexdigest().startswith(_OUTDATED):
-            replace_file(path, _source(name))
     if all(path.exists() for path in templates):
         return
-    generated = (DAG_FILE, "__init__.py", "flights_correction.py")
+    generated = (DAG_FILE, "__init__.py")
     if any(path not in templates and path.name not in generated for path in dags.rglob("*.py")):
         raise StackError(f"{dags} belongs to another project. Run the demo in an empty directory.")
     files = {path: _source(name) for path, name in templates.items() if not path.exists()}

@@ -70,15 +70,9 @@ def running(home: Path) -> psutil.Process | None:
     """Return the supervisor of `home` if it is alive. The start time is compared because process ids are reused."""
     try:
         pid, *started = json.loads((Path(home) / "supervisor.pid").read_text())
-        process = psutil.Process(pid)
-        return process if StartTime.parse(started).matches(pid) or _has_lock_open(process, Path(home)) else None
-    except (OSError, ValueError, psutil.Error):
+        return psutil.Process(pid) if StartTime(*started).matches(pid) else None
+    except (OSError, ValueError, TypeError, psutil.Error):
         return None
-
-
-def _has_lock_open(process: psutil.Process, home: Path) -> bool:
-    """Recognize an earlier release's supervisor, whose recorded start time is wrong once the clock has been set."""
-    return str((home / "lock").resolve()) in (file.path for file in process.open_files())
 
 
 def _file(home: Path) -> Path:

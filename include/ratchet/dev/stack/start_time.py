@@ -2,14 +2,8 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
-
-import psutil
-
-_TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
+from typing import NamedTuple
 
 
 class StartTime(NamedTuple):
@@ -28,32 +22,11 @@ class StartTime(NamedTuple):
             return None
         return cls(Path("/proc/sys/kernel/random/boot_id").read_text().strip(), int(fields[19]))
 
-    @classmethod
-    def parse(cls, fields: Sequence[Any]) -> StartTime:
-        """Read the fields that follow the process id in a pid file. Raises ValueError if they are invalid.
-
-        Earlier releases wrote seconds since 1970, which convert correctly only if the clock has not been set since.
-        """
-        match fields:
-            case [str(boot), int(ticks)]:
-                return cls(boot, ticks)
-            case [int(seconds) | float(seconds)]:
-                own = cls.of(os.getpid())
-                assert own is not None
-                return cls(own.boot, own.ticks + round((seconds - psutil.Process().create_time()) * _TICKS_PER_SECOND))
-            case _:
-                raise ValueError(f"{fields} is not a start time")
-
     def matches(self, pid: int) -> bool:
-        """Whether the process started at this time, within the second by which a converted time can be off."""
-        return abs(self._seconds_until(pid)) <= 1
+        """Whether the process started at this time."""
+        return self.of(pid) == self
 
     def precedes(self, pid: int) -> bool:
         """Whether the process started at this time or later in the same boot."""
-        return self._seconds_until(pid) >= -1
-
-    def _seconds_until(self, pid: int) -> float:
         other = self.of(pid)
-        if other is None or other.boot != self.boot:
-            return float("-inf")
-        return (other.ticks - self.ticks) / _TICKS_PER_SECOND
+        return other is not None and other.boot == self.boot and other.ticks >= self.ticks

@@ -52,7 +52,7 @@ class Supervisor:
         if not self._record.exists():
             return
         for name, pid, *started in json.loads(self._record.read_text()):
-            left = family(pid, StartTime.parse(started))
+            left = family(pid, StartTime(*started))
             if left:
                 self._say(f"stopping {name} left over from an earlier run (process {left[0].pid})")
                 end(left, signal.SIGINT if name == "postgres" else signal.SIGTERM, patience=10)

@@ -17,16 +17,16 @@ from packaging.requirements import Requirement
 from ratchet import extras
 from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
 from ratchet.errors import SettingsError, SpecError
-from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, warning
+from ratchet.operate.doctor.finding import Check, Finding, fault, ok, warning
 from ratchet.operate.doctor.versions import check_version
 from ratchet.operate.project.pipeline_warnings import PipelineWarnings
 from ratchet.operate.user_code import check_user_code
+from ratchet.spec.dag import MAINTENANCE_DAG
 from ratchet.spec.periods import PERIODS_DAG
 from ratchet.spec.pipeline import Pipeline
 
 TIMEOUT_SECONDS = 10.0
 """The timeout for one Airflow API request."""
-MAINTENANCE_IDS = ("ratchet_maintenance", "maintenance")
 """The id of the maintenance DAG in a user's project, and in the checkout."""
 _NO_DAG = "Check that ratchet's DAG file is deployed, run `ratchet validate`, and read the dag-processor's log."
 DEFAULT_POOL = "default_pool"
@@ -136,7 +136,7 @@ def airflow_checks(api: Api, specs: Iterable[Pipeline]) -> Iterator[Check]:
     needs = frozenset({"airflow"})
     yield Check("airflow-version", partial(_version, api), needs=needs)
     yield Check("imports", partial(_imports, api), needs=needs)
-    yield Check("dag", partial(_maintenance_dag, api), needs=needs)
+    yield Check("dag", partial(_dag, api, MAINTENANCE_DAG), needs=needs)
     for spec in specs:
         yield Check("dag", partial(_dag, api, spec.name), spec.name, needs)
         yield Check("pool", partial(_pool, api, spec), spec.name, needs)
@@ -186,12 +186,6 @@ def _imports(api: Api) -> Iterator[Finding]:
         yield fault("imports", f"Airflow cannot import {error['filename']}: {last}", "Correct that file.")
     if not response["import_errors"]:
         yield ok("imports", "Airflow has imported every DAG file")
-
-
-def _maintenance_dag(api: Api) -> Iterator[Finding]:
-    candidates = [finding for name in MAINTENANCE_IDS for finding in _dag(api, name)]
-    # A fault means that there is no DAG with that id.
-    yield next((finding for finding in candidates if finding.severity is not Severity.FAULT), candidates[0])
 
 
 def _dag(api: Api, name: str) -> Iterator[Finding]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import cached_property
 
-from ratchet.operate.project.duration_warnings import duration_warnings
 from ratchet.operate.project.replay_limits import replay_warnings
 from ratchet.operate.project.spec_warnings import changelog_warnings, warnings_of
 from ratchet.sinks.accumulate import Accumulate
@@ -28,7 +27,7 @@ class PipelineWarnings:
         messages: list[str] = []
         for branch in spec.branches:
             messages += [*warnings_of(branch), *changelog_warnings(branch, publishers)]
-        messages += [*duration_warnings(spec), *replay_warnings(spec)]
+        messages += replay_warnings(spec)
         return list(dict.fromkeys(message.removeprefix(f"{spec.name}: ") for message in messages))
 
     @cached_property

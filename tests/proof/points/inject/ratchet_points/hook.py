@@ -42,7 +42,7 @@ def _tasks(module: ModuleType) -> None:
 
     @functools.wraps(execute)
     def execute_task(context: Any, ti: Any, log: Any):
-        role = "maintenance" if ti.dag_id == "maintenance" else ti.task_id
+        role = "maintenance" if ti.dag_id == "ratchet_maintenance" else ti.task_id
         current.set(Operation(role, ti.dag_id))
         with point("the task"):
             return execute(context=context, ti=ti, log=log)

@@ -1,4 +1,4 @@
-"""Airflow connections of each kind, and the login that the importable ratchet package derives from them."""
+"""Airflow connections of each kind, and the login that ratchet derives from them."""
 
 from __future__ import annotations
 
@@ -6,19 +6,16 @@ import json
 import os
 from collections.abc import Iterator
 from contextlib import suppress
-from importlib import import_module
-from importlib.util import find_spec
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
 from requests import Session
-from structlog.testing import capture_logs
 
 import ratchet
-from ratchet.errors import SettingsError
-
-from .facts import Surface
+from ratchet.airflow import connections as reader
+from ratchet.formats.registry.client import Registry
+from ratchet.source.properties import client_settings
 
 Fields = dict[str, Any]
 
@@ -71,7 +68,7 @@ IGNORED = [
     *_cases("iceberg", {"type": "sql"}, host="sqlite:///catalog.db"),
     *_cases("iceberg", {"type": "sql"}, host="postgresql://ann:canary2@db/catalog"),
 ]
-"""Connections that worked in a release although it ignored a setting."""
+"""Connections that work although a setting is ignored."""
 
 REFUSED = [
     *_cases("postgres", {"role": "bob"}, {"username": "bob"}, {"dbname": "other"}, {"ssl": 1}, {"kerberos": True}),
@@ -84,68 +81,46 @@ REFUSED = [
     *_cases("mysql", {"iam": True}, {"ssl": {"ssl_ca": "/a"}}, {"ssl": {"mode": "VERIFY_CA"}}, {"tls": True}),
     *_cases("iceberg", {"role_arn": "a"}, {"aws_access_key_id": "canary"}, {"credential": "bob:canary"}),
 ]
-"""Connections whose login was wrong or weaker without their first setting. They are not part of the surface."""
+"""Connections whose login was wrong or weaker without their first setting."""
 
 
 def title(kind: str, fields: Fields) -> str:
     return f"{kind} {json.dumps(fields)}".replace('"', "'")
 
 
-def connections() -> Surface:
-    """Describe the connections that are accepted."""
-    surface: Surface = {}
-    for kind, fields in [*((kind, {}) for kind in PLAIN), *IGNORED]:
-        with suppress(SettingsError), capture_logs():
-            if facts := resolve(kind, fields):
-                surface[title(kind, fields)] = facts
-    return surface
-
-
 def resolve(kind: str, fields: Fields) -> set[str]:
-    """Return facts about a login without contacting a server. There are none if the release lacks this type."""
+    """Return facts about a login without contacting a server."""
     with patch.dict(os.environ, AIRFLOW_CONN_C=json.dumps({"conn_type": kind, **PLAIN[kind], **fields})):
         return {f"has {name} {value}" for name, value in _settings(kind)}
 
 
 def _settings(kind: str) -> Iterator[tuple[str, object]]:
-    from ratchet.airflow import connections as reader
-
     if kind == "postgres":
         yield "url", reader.ledger_url("c")
     elif kind.startswith("spark"):
         yield "url", reader.spark_target("c").url
     elif kind == "kafka":
-        module = import_module("ratchet.source.properties" if find_spec("ratchet.source") else "ratchet.kafka")
-        yield from (
-            item for item in module.client_settings(reader.kafka_properties("c")).items() if "ssl" not in item[0]
-        )
-    elif kind == "http" and hasattr(reader, "endpoint"):
+        yield from (item for item in client_settings(reader.kafka_properties("c")).items() if "ssl" not in item[0])
+    elif kind == "http":
         yield from _registry_request(reader.endpoint("c"))
-    elif destination := _destination(kind):
+    else:
+        destination = _destination(kind)
         with patch.object(type(destination), "open", lambda _self, _owner, by, _registries: json.loads(by)):
             settings = reader.opener(SimpleNamespace(kafka="c"))(destination, None)
-        # pyiceberg never read it.
-        settings.pop("aws_conn_id", None)
         yield from settings.items()
 
 
 def _destination(kind: str) -> Any:
-    # An earlier release lacks the class, or rejects the scheme.
-    with suppress(AttributeError, ratchet.errors.SpecError, ValueError):
-        if kind == "mysql":
-            return ratchet.SqlTable("a", database="c")
-        if kind == "iceberg":
-            return ratchet.Iceberg("a.b", catalog="c")
-        bucket = {"aws": "s3://lake", "wasb": "abfss://lake@ann.dfs.core.windows.net"}.get(kind, "gs://lake")
-        return ratchet.Files(f"{bucket}/a", store="c")
-    return None
+    if kind == "mysql":
+        return ratchet.SqlTable("a", database="c")
+    if kind == "iceberg":
+        return ratchet.Iceberg("a.b", catalog="c")
+    bucket = {"aws": "s3://lake", "wasb": "abfss://lake@ann.dfs.core.windows.net"}.get(kind, "gs://lake")
+    return ratchet.Files(f"{bucket}/a", store="c")
 
 
 def _registry_request(endpoint: object) -> Iterator[tuple[str, object]]:
-    module = import_module("ratchet.formats.registry")
-    if hasattr(module, "__path__"):
-        module = import_module("ratchet.formats.registry.client")
     with patch.object(Session, "send", side_effect=NotImplementedError) as send, suppress(NotImplementedError):
-        module.Registry("c", endpoint).schema(1)
+        Registry("c", endpoint).schema(1)
     yield "authorization", send.call_args.args[0].headers.get("Authorization")
     yield "verification", bool(send.call_args.kwargs["verify"])

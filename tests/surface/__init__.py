@@ -1,1 +1,0 @@
-"""A snapshot of the public surface, and the test that none of it disappears."""
