@@ -104,8 +104,8 @@ def migrate(
     """Create or upgrade the ledger, bring the tables of some or of all pipelines to their specs, and grant rights."""
     from ratchet.operate.migrate import PartlyMigrated, lines_of
     from ratchet.operate.migrate import migrate as run
-    from ratchet.operate.migration.key_inspection import inspect_keys
     from ratchet.operate.project.pipeline_warnings import PipelineWarnings
+    from ratchet.spark.servers import Servers
     from ratchet.spec.loading import load_pipeline, none_found, read_specs
 
     if names:
@@ -130,9 +130,7 @@ def migrate(
                 dry_run=dry_run,
                 no_upgrade=no_upgrade,
                 opener=opener,
-                inspect_keys=lambda ledger, spec: inspect_keys(
-                    ledger, spec, kafka_properties, format_endpoints, told.say
-                ),
+                servers=lambda spec: Servers(kafka_properties(), format_endpoints(spec)),
             )
     except PartlyMigrated as error:
         done, refused = error.done, error

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 import pytest
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions
 from kafka.partitioner import murmur2
+from ratchet.operate.upgrade.new_tables import inheriting_privileges
 
 from ratchet import Append, KafkaTopic, KafkaTopics, Pipeline, Sql
 from ratchet.airflow.connections import servers
@@ -29,7 +30,6 @@ from ratchet.ledger.schema import chunks
 from ratchet.operate.deletion.drop import drop
 from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
-from ratchet.operate.migration.new_tables import inheriting_privileges
 from ratchet.operate.roles import grant
 from ratchet.operate.upkeep import upkeep
 from ratchet.protocol import direct

@@ -60,8 +60,7 @@ def test_the_dry_run_predicts_the_stop(rig, reader, transform):
 
 
 @pytest.mark.all
-@pytest.mark.parametrize("recorded", [True, False])
-def test_several_slices_of_many_batches(rig, recorded):
+def test_several_slices_of_many_batches(rig):
     topic, size, renamed = rig.topic(2), 300, (140, 220, 299)
     for partition in (0, 1):
         rows = (
@@ -94,8 +93,6 @@ def test_several_slices_of_many_batches(rig, recorded):
 
     with psycopg.connect(rig.ledger.url, autocommit=True) as conn:
         run("price", 2)
-        if not recorded:
-            conn.execute("delete from ratchet.code_versions")
         (error,) = run("cost", 2)
         assert f"in 3 records ({topic}-1 offset 140)" in error
         first, second = run("cost or price", 4)

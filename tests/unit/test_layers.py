@@ -64,6 +64,14 @@ def test_no_folder_imports_itself_by_a_detour():
         pytest.fail("imports go round: " + " <- ".join(error.args[1]))
 
 
+def test_only_migrate_imports_the_upgrade_package():
+    upgrade = RATCHET / "operate" / "upgrade"
+    mention = re.compile(r"ratchet\.operate\.upgrade\b|from ratchet\.operate import [^\n]*\bupgrade\b")
+    others = (path for path in RATCHET.rglob("*.py") if not path.is_relative_to(upgrade))
+    users = {str(path.relative_to(RATCHET)) for path in others if mention.search(path.read_text())}
+    assert users == {"operate/migrate.py"}
+
+
 @pytest.mark.parametrize(
     "script", ["include/ratchet/spark/connect_server.py", "include/ratchet/spark/process_slice.py"]
 )

@@ -33,7 +33,7 @@ print(json.dumps([hashes(), at_each_level(), at_each_level(new_field=7), at_each
 
 
 def test_hashes_are_unchanged() -> None:
-    assert hashed_specs.hashes() == PINNED, "Do not update hashes.json. See docs/reference/compatibility.md."
+    assert hashed_specs.hashes() == PINNED, "Do not update hashes.json. See CONTRIBUTING.md."
 
 
 @pytest.mark.all

@@ -1,4 +1,4 @@
-"""Rows from a release that did not record its formats are protected from a lossy replay too."""
+"""Rows from a release that did not record its formats are replaced only after a check, or with consent."""
 
 from decimal import Decimal
 from itertools import count
@@ -45,11 +45,11 @@ def test_rename_and_scale_after_an_upgrade(ledger_url, tmp_path, release, upgrad
         recorded = box.query("select from ratchet.code_versions join ratchet.transactions using (code_hash)")
         assert len(recorded) == upgrade_first
         box._append(RECORDS)
-        with pytest.raises(ReplayLoss, match="from cost or price"):
+        with pytest.raises(ReplayLoss, match="from cost or price" if upgrade_first else "is unknown"):
             box.replay(1)
         box.deploy(spec("cost decimal(12,4)", " from cost or price", {"cost": 4}))
-        with pytest.raises(ReplayLoss, match="at scale 2"):
+        with pytest.raises(ReplayLoss, match="at scale 2" if upgrade_first else "is unknown"):
             box.replay(1)
         box.deploy(spec("cost decimal(12,4)", " from cost or price", {"cost": 2}))
-        box.replay(1)
+        box.replay(1, accept_loss=not upgrade_first)
         assert box.query("select cost from t") == [{"cost": Decimal("12.5")}] and box.verify() == []

@@ -20,7 +20,6 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import counted
 from ratchet.logs import about, get_logger
 from ratchet.operate.delivery import undelivered_totals
-from ratchet.operate.migration.key_inspection import inspect_keys
 from ratchet.operate.runs.outcome import preview
 from ratchet.operate.runs.runner import Runner
 from ratchet.protocol import row_limits
@@ -43,7 +42,6 @@ def run_begin(context: Any, pipeline: str) -> list[dict[str, Any]]:
         if params.get("reason"):
             log.info(f"run {run} was started because: {params['reason']}")
         with Ledger(connections.ledger_url(spec.ledger)) as ledger, Kafka(kafka) as brokers:
-            inspect_keys(ledger, spec, lambda: kafka, connections.format_endpoints, log.warning)
             runner = runner_of(context, ledger, spec, brokers, kafka)
             try:
                 check_bundle(context, ledger, spec)

@@ -39,7 +39,6 @@ _FOR_TASKS = (
     "ratchet.checks.postgres_tables",
     "ratchet.operate.attention",
     "ratchet.operate.effects",
-    "ratchet.operate.migration.key_inspection",
     "ratchet.operate.runs.runner",
     "ratchet.operate.upkeep",
     "ratchet.protocol.planning.follow_up_runs",

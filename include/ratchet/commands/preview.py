@@ -94,14 +94,12 @@ def _with_current_limits(spec: Pipeline, work: SliceWork, *, by_offset: bool = F
     from ratchet.operate.preview_ranges import without_erased
     from ratchet.protocol import row_limits
     from ratchet.protocol.offsets import sink_starts
-    from ratchet.protocol.versions import key_exemptions
 
     reports = row_limits.ask(spec, partial(connection_of, spec))
     with suppress(RatchetError), ledger_of_environment() as ledger, ledger.snapshot() as conn:
         migrations.check(conn)
         work = without_erased(conn, work) if by_offset else work
         work = replace(work, sink_starts=sink_starts.for_logs(conn, spec, work.topics))
-        work = replace(work, exempt_key_fields=key_exemptions.exempt_fields(conn, spec))
         return replace(work, limits=row_limits.current(conn, spec, reports), ledger_url=ledger.url)
     return replace(work, limits=row_limits.current(None, spec, reports))
 

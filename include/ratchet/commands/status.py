@@ -46,7 +46,6 @@ def status(
     from ratchet.operate.snapshot.run_rate import find_excessive_runs
     from ratchet.operate.snapshot.status import statuses
     from ratchet.operate.snapshot.words import format_status
-    from ratchet.protocol.versions import key_exemptions
     from ratchet.spec.loading import load_pipeline, load_pipelines, read_specs
     from ratchet.values.time_advice import with_time_advice
 
@@ -56,7 +55,6 @@ def status(
     with ledger_of_environment() as ledger, ledger.snapshot() as conn:
         starts = {spec.name: request_start_warning(conn, spec, read_line(conn, spec.name)) for spec in specs}
         undelivered = {spec.name: undelivered_totals.addresses(conn, spec) for spec in specs}
-        key_warnings = {spec.name: key_exemptions.warning(conn, spec) for spec in specs}
         by_name = statuses(conn, [spec.name for spec in specs])
         results = [
             _with_versions(conn, spec, by_name[spec.name], listed, alone=bool(name), everything=everything)
@@ -70,7 +68,6 @@ def status(
             undelivered_totals=undelivered[spec.name],
             new_topics=new_topics(spec, topic_names(), lambda: read_specs()[0].values()),
             drift=with_time_advice(spec, each.drift),
-            key_warning=key_warnings[spec.name],
             start_warning=start_warnings[spec.name],
         )
         for spec, each in zip(specs, results, strict=True)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import pairwise
 from types import MappingProxyType
@@ -36,7 +36,6 @@ from ratchet.formats.wrappers import advice
 from ratchet.spec import code
 from ratchet.spec.columns import Column, RecordPart
 from ratchet.spec.format_options import with_options
-from ratchet.spec.key_rule import checked_sources, exempt_in
 from ratchet.spec.owners import owner_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
@@ -116,7 +115,6 @@ class Envelope:
 
     - `key_required` rejects records without a key.
     - `whole_key` rejects records whose key has undeclared fields.
-    - `exempt_key_fields` lists the exceptions by topic, or is None to exempt all fields.
     - `private` keeps record content out of errors.
     - `endpoints` maps the formats' connection ids to servers.
     - `topics_of` maps partitions to topic names, and is needed only with several topics.
@@ -133,7 +131,6 @@ class Envelope:
         *,
         key_required: bool = False,
         whole_key: bool = False,
-        exempt_key_fields: Mapping[str, Sequence[str]] | None = MappingProxyType({}),
         private: bool = False,
         endpoints: Mapping[str, Endpoint] | None = None,
         topics_of: Callable[[pa.Int32Array], pa.StringArray] | None = None,
@@ -160,9 +157,8 @@ class Envelope:
         self._key_columns = topic.key_columns
         by_format = None if isinstance(topic.key, str) else topic.key
         key_use = replace(use, part="key")
-        if whole_key and exempt_key_fields is not None:
-            ignored = frozenset(topic.ignored_key_fields) | exempt_in(topic, exempt_key_fields)
-            key_use = replace(key_use, ignored_fields=ignored)
+        if whole_key:
+            key_use = replace(key_use, ignored_fields=frozenset(topic.ignored_key_fields))
         self._key_decoder = None if by_format is None else TopicDecoder(by_format, key_use, topics_of)
         needed = key_required or topic.tombstones == "delete" or any(not c.nullable for c in self._key_columns)
         self._key_required = needed and bool(self._key_columns)
@@ -388,11 +384,6 @@ def needs_value_in_every_row(spec: Pipeline) -> bool:
     if isinstance(spec.transform, Sql):
         return spec.transform.may_read("_record")
     return code.mentions(spec.transform.partition(":")[0], "_record")
-
-
-def needs_whole_key(spec: Pipeline) -> bool:
-    """Return whether an undeclared field of the Kafka key could merge different source rows in a sink."""
-    return bool(checked_sources(spec))
 
 
 def private_error(error: str, types: Mapping[str, object]) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Protocol, runtime_checkable
 
 import pyarrow as pa
@@ -12,7 +12,6 @@ from ratchet.formats.json.paths import path_of, paths_of
 from ratchet.formats.object_columns import chosen_path
 from ratchet.formats.port import Decoded, Decoder
 from ratchet.formats.regrouping import decode_part, errors_of, merge
-from ratchet.spec.key_rule import DIGEST_PREFIX, digest
 from ratchet.values.unfit import excerpt
 
 UNDECLARED = "found undeclared fields, which could merge different rows"
@@ -28,16 +27,10 @@ class StructuredDecoder(Decoder, Protocol):
 
 
 class WholeKeyDecoder:
-    """Rejects a key with a field that is neither declared nor in `ignored`. A null field counts as missing.
+    """Rejects a key with a field that is neither declared nor in `ignored`. A null field counts as missing."""
 
-    `ignored` has names or their digests. `report` receives the undeclared fields of each rejected key.
-    """
-
-    def __init__(
-        self, decoder: StructuredDecoder, ignored: Collection[str], report: Callable[[list[str]], None] = lambda _: None
-    ):
+    def __init__(self, decoder: StructuredDecoder, ignored: Collection[str]):
         self.columns, self._decoder, self._ignored = decoder.columns, decoder, ignored
-        self._report, self._has_digests = report, any(name.startswith(DIGEST_PREFIX) for name in ignored)
         self._paths = {path_of(column) for column in self.columns if not column.earlier}
         self._alternatives = [paths_of(column) for column in self.columns if column.earlier]
         self._parents = {path[:length] for c in self.columns for path in paths_of(c) for length in range(1, len(path))}
@@ -56,8 +49,6 @@ class WholeKeyDecoder:
         }
         if not undeclared:
             return decoded
-        for names in undeclared.values():
-            self._report(names)
         rejected = {number: _error(names) for number, names in undeclared.items()}
         others = [number for number in valid.to_pylist() if number not in rejected]
         return merge([decode_part(self._decoder, values, headers, others)], len(values), errors_of(decoded) | rejected)
@@ -72,8 +63,6 @@ class WholeKeyDecoder:
         for name, value in fields.items():
             path = (*parent, str(name))
             if value is None or path in read or ".".join(path) in self._ignored:
-                continue
-            if self._has_digests and digest(".".join(path)) in self._ignored:
                 continue
             if path not in self._parents:
                 yield ".".join(path)

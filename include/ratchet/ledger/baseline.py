@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -30,7 +30,6 @@ class Commit:
 
     routes: Routes | None
     columns: Mapping[str, Mapping[str, str]]
-    decoder_version: int
 
     def source(self, topic: str, current: Topic, connections: Collection[str]) -> Topic | None:
         """Return `current` with the formats that read the topic, or None if they are unrecorded or unavailable."""
@@ -40,6 +39,10 @@ class Commit:
                 earlier = current.model_copy(update=formats)
                 return earlier if set(earlier.connections) <= set(connections) else None
         return None
+
+    def had_route(self, topic: Topic) -> bool:
+        """Return False if the code version is known to have had no route for the topic."""
+        return self.routes is None or topic.is_several or route_of(self.routes, topic.title) is not None
 
     def renames(self, sinks: Collection[str]) -> dict[str, str]:
         """Map the name of each column of these sinks that was renamed since to its current name."""
@@ -53,8 +56,6 @@ class Baseline:
     """The last load or replay, followed by its releases."""
     drift: tuple[Mapping[str, Any], ...]
     """The slice's schema drift in the first of these commits."""
-    writers: Mapping[str, Sequence[int]]
-    """The slice's writers in that commit, by sink."""
     has_erased_records: bool = False
     """Whether the result includes records that have been erased since."""
     replaced: tuple[Commit, ...] = ()

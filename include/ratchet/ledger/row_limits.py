@@ -48,7 +48,7 @@ class RowLimits:
 
     @classmethod
     def from_json(cls, stored: Mapping[str, Any] | None) -> RowLimits:
-        """Restore the checks of an epoch. One that an older release processed has none."""
+        """Restore the checks of an epoch. None stands for no checks."""
         if stored is None:
             return cls(((),))
         alternatives = tuple(tuple(RowLimit(**limit) for limit in limits) for limits in stored["alternatives"])

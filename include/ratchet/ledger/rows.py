@@ -81,6 +81,7 @@ class Line(_Row):
     key_exemption: Mapping[str, Any] | None = field(default=None, kw_only=True)
     sinks: Mapping[str, Any] = field(default_factory=dict[str, Any], kw_only=True)
     compacted_tables: Sequence[str] | None = field(default=None, kw_only=True)
+    upgrade_pending: bool = field(default=False, kw_only=True)
     head: int
     """Of the pipeline's row in `heads`; the other fields are those of its row in `pipelines`."""
 
@@ -167,7 +168,7 @@ class Transaction(_Row):
     cutoff: Cutoff | None = None
     accept_loss: bool = False
     imports_hash: str | None = None
-    """None if an earlier release began the epoch. Compare it through `protocol.versions.code_versions`."""
+    """Compare it through `protocol.versions.code_versions`."""
     fills_gaps: bool = False
 
     @classmethod

@@ -62,11 +62,7 @@ pipelines = Table(
     Column("paused_why", Text),
     _time("paused_at"),
     Column("cutoff", JSONB(none_as_null=True), comment="the cutoff of new transactions"),
-    Column(
-        "key_exemption",
-        JSONB(none_as_null=True),
-        comment="{until, fields, declared}: the undeclared key fields it may load",
-    ),
+    Column("key_exemption", JSONB(none_as_null=True), comment="null once the upgrade is complete"),
     Column(
         "sinks",
         JSONB,
@@ -75,6 +71,13 @@ pipelines = Table(
         comment="{sink: null while commits write it, otherwise the txid ranges that it has or that its gaps cover}",
     ),
     Column("compacted_tables", ARRAY(Text), comment="the sinks that `compacted` applies to; null for all"),
+    Column(
+        "upgrade_pending",
+        Boolean,
+        nullable=False,
+        server_default="false",
+        comment="the pipeline does not run until `ratchet migrate` has checked its spec",
+    ),
     CheckConstraint("num_nulls(paused_behind, paused_by, paused_why, paused_at) in (0, 4)", name="a_pause_is_whole"),
     CheckConstraint(
         "0 <= pruned and pruned <= merged and merged <= compacted and compacted <= last_txid", name="base_within_line"
@@ -187,13 +190,7 @@ transactions = Table(
         server_default="1",
         comment="the version of ratchet's decoders when this epoch began",
     ),
-    Column(
-        "decoder_accepted",
-        Integer,
-        nullable=False,
-        server_default="1",
-        comment="the newest decoder version that has accepted this epoch's votes",
-    ),
+    Column("decoder_accepted", Integer, nullable=False, server_default="1", comment="no longer used"),
     Column(
         "row_limits",
         JSONB(none_as_null=True),
@@ -231,7 +228,7 @@ code_versions = Table(
     Column("pipeline", Text, primary_key=True),
     Column("code_hash", Text, primary_key=True),
     Column("routes", JSON, nullable=False, comment="{topic: {value, key, sinks}}; the topic is empty without routes"),
-    Column("imports_hash", Text, comment="assumed for transactions that recorded none"),
+    Column("imports_hash", Text, comment="no longer used"),
     comment="how each code version decodes and routes records",
 )
 

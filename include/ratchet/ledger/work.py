@@ -234,8 +234,6 @@ Relation = tuple[str, str]
 """(schema, name) of a table that rows are written into."""
 SinkOffsets = Mapping[str, Mapping[int, int]]
 """The first offset that a sink gets, by sink and pipeline-wide partition. The default is 0."""
-ExemptKeyFields = Mapping[str, Sequence[str]] | None
-"""The key fields that may be undeclared, by topic. None exempts all fields."""
 
 
 @dataclass(frozen=True)
@@ -262,7 +260,6 @@ class SliceWork:
     ledger_url: str = field(default="", repr=False, compare=False)
     """The database that evaluates the CHECK constraints among the `limits`."""
     cutoff: Cutoff | None = None
-    exempt_key_fields: ExemptKeyFields = field(default_factory=dict[str, Sequence[str]])
     baseline: Baseline | None = None
     """The result that a replay replaces or a release extends, unless the operator accepts losses."""
     kept: Manifest | None = None

@@ -6,46 +6,43 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import Path
 
 import psycopg
-from alembic import command
-from alembic.config import Config
 from alembic.runtime.migration import MigrationContext
 from sqlalchemy import Connection, text
 from sqlalchemy.exc import DataError, DBAPIError, ProgrammingError, SQLAlchemyError
 from sqlalchemy.schema import CreateSchema
 
-from ratchet.errors import NotMigrated, SpecError
+from ratchet.errors import NotMigrated
 from ratchet.ledger import migrations
 from ratchet.ledger.connection import Ledger, be_patient
 from ratchet.ledger.database.replication import set_missing_identities
 from ratchet.ledger.history import record_migration
-from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
+from ratchet.ledger.migrations import FORMAT_1, HEAD, REVISIONS
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation, clause
 from ratchet.operate.delivery import undelivered_totals
-from ratchet.operate.format1 import ledger as format1_ledger
-from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import retry_on_lock
-from ratchet.operate.migration import direct_schemas, older_event_times, source_scales, table_widths, takeover_overlap
-from ratchet.operate.migration.new_tables import inheriting_privileges
+from ratchet.operate.migration import direct_schemas, source_scales, table_widths, takeover_overlap
 from ratchet.operate.migration.remembered_roles import RememberedRoles
 from ratchet.operate.migration.totals import migrate_totals
 from ratchet.operate.migration.vacuum import disable_truncation
 from ratchet.operate.periods.registration import register_periods
 from ratchet.operate.replays import advice as replay_advice
 from ratchet.operate.replays import missing_history
-from ratchet.operate.roles import Granted, check_owner, grant
+from ratchet.operate.roles import Granted, grant
+from ratchet.operate.upgrade import pipelines as pipeline_upgrade
+from ratchet.operate.upgrade.format1 import sinks as format1_sinks
+from ratchet.operate.upgrade.schema import upgrade_schema
 from ratchet.protocol import sink_gaps
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.protocol.offsets import sink_starts
-from ratchet.protocol.versions import code_versions, key_exemptions
 from ratchet.sinks import catalog, tables
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import indexes, merge_rules
 from ratchet.sinks.tables import Made
+from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline
 
 _LOCK = 7_268_352_071
@@ -77,8 +74,6 @@ class Migrated:
     """(pipeline, sink) for each new sink, or sink with new columns, that earlier transactions have not filled."""
     undelivered_totals: tuple[tuple[str, str], ...] = ()
     """(pipeline, address) for each destination that lacks recomputed totals."""
-    key_warnings: tuple[tuple[str, str], ...] = ()
-    """(pipeline, message) for each pipeline that loads undeclared fields of the Kafka key."""
     advice: tuple[str, ...] = ()
     """How to bring earlier transactions up to date with the changes."""
     spec_warnings: tuple[tuple[str, str], ...] = ()
@@ -111,7 +106,7 @@ def lines_of(done: Migrated) -> list[str]:
     said = [f"ledger: {ledger}", *(each.describe(dry_run=done.dry_run) for each in (*done.sinks, *done.roles))]
     said += done.advice
     said += [f"{name}: {undelivered_totals.describe(name, address)}" for name, address in done.undelivered_totals]
-    said += [f"{name}: WARNING: {message}" for name, message in (*done.key_warnings, *done.spec_warnings)]
+    said += [f"{name}: WARNING: {message}" for name, message in done.spec_warnings]
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
 
@@ -127,7 +122,7 @@ def migrate(
     tries: int | None = None,
     no_upgrade: str | None = None,
     opener: Callable[[Pipeline], Open] | None = None,
-    inspect_keys: Callable[[Ledger, Pipeline], None] | None = None,
+    servers: Callable[[Pipeline], Servers] | None = None,
 ) -> Migrated:
     """Upgrade the ledger, create what the specs declare, and grant each role its rights.
 
@@ -142,7 +137,7 @@ def migrate(
     An upgrade from format 1 also rewrites the sinks' tables. If it refuses any of `specs`, nothing is changed.
     With `no_upgrade`, a ledger that needs an upgrade is left alone, and NotMigrated gives this text as the remedy.
     `opener` gives access to the tables of direct sinks and to MariaDB, where columns are checked too.
-    `inspect_keys` is called after the migration, to find the undeclared key fields of earlier releases.
+    `servers` gives access to Kafka and the schema registries, which the upgrade of some pipelines needs.
     """
     specs = list(specs)
     with Ledger(ledger_url, name="ratchet migrate", waits=False) as ledger:
@@ -156,6 +151,7 @@ def migrate(
             specs=specs,
             inspected=inspected,
             too_wide=table_widths.inspect(specs, opener),
+            servers=servers,
             pipeline_role=pipeline_role,
             reader_role=reader_role,
             who=who,
@@ -166,11 +162,6 @@ def migrate(
         if not dry_run:
             with ledger.begin() as conn:
                 disable_truncation(conn, say)
-        if inspect_keys and not dry_run:
-            for spec in (spec for spec in specs if spec.name not in refused):
-                inspect_keys(ledger, spec)
-            with ledger.snapshot() as conn:
-                done = replace(done, key_warnings=_key_warnings(conn, specs))
         if done.indexes and not dry_run:
             _build_indexes(ledger, [spec for spec in specs if spec.name not in refused], say)
     if done.refused:
@@ -183,6 +174,7 @@ def _migrate(
     specs: list[Pipeline],
     inspected: direct_schemas.Inspected,
     too_wide: dict[str, str],
+    servers: Callable[[Pipeline], Servers] | None,
     pipeline_role: str | None,
     reader_role: str | None,
     who: str,
@@ -198,7 +190,7 @@ def _migrate(
     for schema in (SCHEMA, STAGE_SCHEMA, DELTA_SCHEMA):
         conn.execute(CreateSchema(schema, if_not_exists=True))
     if before != HEAD:
-        _upgrade(conn, before, who, say)
+        upgrade_schema(conn, before, who, say)
     set_missing_identities(conn)
     remembered = RememberedRoles(conn)
     made: list[Made] = []
@@ -209,6 +201,7 @@ def _migrate(
         try:
             if spec.name in too_wide:
                 raise NotMigrated(too_wide[spec.name])
+            pipeline_upgrade.check(conn, spec, servers)
             with conn.begin_nested():
                 # A conversion also creates tables, but copies the rows into them.
                 absent = {sink.name for sink in all_sinks_of(spec) if not catalog.kind_of(conn, *sink.table)}
@@ -219,10 +212,7 @@ def _migrate(
                 sink_gaps.track(conn, spec, created=created)
                 changes, sinks = missing_history.additions(conn, spec, changes)
                 register_periods(conn, spec, changes, say)
-                # Earlier releases did not record this. A migration does not otherwise need the transform's files.
-                with suppress(SpecError):
-                    code_versions.record_migration(conn, spec)
-                    older_event_times.adopt(conn, spec)
+                pipeline_upgrade.complete(conn, spec)
                 advice += [*starts, *replay_advice.after_additions(conn, spec, sinks)]
                 advice += [f"{spec.name}: WARNING: {each}" for each in takeover_overlap.overlaps(conn, spec)]
                 if any(each.widened for each in changes):
@@ -245,35 +235,7 @@ def _migrate(
     granted += remembered.update(granted, say)
     undelivered = tuple((spec.name, address) for spec in specs for address in undelivered_totals.addresses(conn, spec))
     done = Migrated(before, _revision(conn), tuple(made), tuple(granted), tuple(refused))
-    done = replace(done, key_warnings=_key_warnings(conn, specs))
     return replace(done, incomplete=tuple(incomplete), undelivered_totals=undelivered, advice=tuple(advice))
-
-
-def _key_warnings(conn: Connection, specs: list[Pipeline]) -> tuple[tuple[str, str], ...]:
-    return tuple((spec.name, message) for spec in specs if (message := key_exemptions.warning(conn, spec)))
-
-
-def _upgrade(conn: Connection, before: str | None, who: str, say: Callable[[str], None]) -> None:
-    """Apply the revisions after `before`, in the caller's database transaction."""
-    config = Config()
-    config.set_main_option("script_location", str(Path(migrations.__file__).parent).replace("%", "%%"))
-    config.attributes["connection"] = conn
-    if before is None:
-        command.upgrade(config, HEAD)
-        return
-    check_owner(conn, "can upgrade its schema")
-    # Waits for the transactions that have passed migrations.GUARD. Later ones wait here, and see the new revision.
-    conn.execute(text("lock table ratchet.alembic_version"))
-    if before == FORMAT_1:
-        format1_ledger.convert(conn, partial(command.upgrade, config, BASELINE), say)
-    pending = REVISIONS[REVISIONS.index(BASELINE if before == FORMAT_1 else before) + 1 :]
-    with inheriting_privileges(conn):
-        for number, revision in enumerate(pending, 1):
-            say(f"ledger: applying revision {revision} ({number} of {len(pending)})")
-            set_missing_identities(conn)
-            command.upgrade(config, revision)
-    if before == FORMAT_1:
-        format1_ledger.abort_unfinished(conn, who, say)
 
 
 def differences(conn: Connection, spec: Pipeline) -> list[Made]:
@@ -286,10 +248,10 @@ def differences(conn: Connection, spec: Pipeline) -> list[Made]:
     if _revision(conn) is None:
         return [tables.anew(spec.name, sink) for sink in sinks]
     migrations.check(conn)
+    migrations.check_pipeline(conn, spec.name)
     hidden = unseen(conn, spec)
     found: list[Made] = []
     for sink in sinks:
-        format1_sinks.check_converted(conn, spec.name, sink)
         try:
             with conn.begin_nested():
                 found.append(tables.differences(conn, spec.name, sink))

@@ -9,7 +9,7 @@ from itertools import groupby
 from sqlalchemy import Connection, exists, literal_column, select
 
 from ratchet.errors import GONE, BadRow, KeptRecordsDamaged, SettingsError
-from ratchet.ledger import history, steps
+from ratchet.ledger import history, migrations, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.records import record_erasures
@@ -22,7 +22,6 @@ from ratchet.operate.deletion.prune import newest as newest_prune
 from ratchet.operate.delivery import undelivered_totals
 from ratchet.operate.delivery.direct_sinks import transactions_named
 from ratchet.operate.delivery.skip_row import verify_skips
-from ratchet.operate.format1.sinks import check_converted
 from ratchet.operate.user_code import verify_committers
 from ratchet.operate.verification import omissions as verify_omissions
 from ratchet.operate.verification.direct import verify_direct
@@ -34,7 +33,7 @@ from ratchet.protocol import sink_gaps
 from ratchet.protocol.delivery.deliver import Open, no_connections
 from ratchet.protocol.revisions.applied import are_applied, last_committed, voted
 from ratchet.protocol.versions import code_versions
-from ratchet.protocol.votes import work_as_committed
+from ratchet.protocol.votes import work_of
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Check, Sink, Stretch
@@ -84,6 +83,7 @@ def verify(
         # Of what is pruned only the record knows the last hash.
         is_next = pruned is not None and since == pruned.last_txid + 1
         before = pruned.last_commit if pruned and is_next else history.hash_before(conn, spec.name, since)
+        migrations.check_pipeline(conn, spec.name)
         say(f"{spec.name}: history")
         events = history.count(conn, spec.name, since)
         checks = [
@@ -94,7 +94,6 @@ def verify(
         place = len(checks)
         checks += verify_committers(conn, spec, since)
         for sink in (each for each in sinks_of(spec) if not each.is_direct):
-            check_converted(conn, spec.name, sink)
             say(f"{spec.name}: {sink.name}")
             checks.append(_txids(conn, sink, line, since))
             checks += _sink(conn, sink, line, since, keys_since, say)
@@ -263,7 +262,7 @@ def _committed(
                 is_there = one.txid > gone and one.txid not in erased
                 if is_there and (one.txid > line.compacted_in([sink.table]) or not sink.is_compacted):
                     kept[one.txid][sink.name] = sink.contents(conn, one)
-        return [(of, work_as_committed(conn, spec, of), kept[txid]) for txid, of in parts.items()]
+        return [(of, work_of(conn, spec, of[-1]), kept[txid]) for txid, of in parts.items()]
 
 
 def _with_releases(newest_first: Iterator[Transaction]) -> list[Transaction]:

@@ -99,7 +99,7 @@ def _begin(
         # Step 2: decide, under the pipeline's lock.
         try:
             with ledger.begin(dry_run=dry_run) as conn:
-                if dry_run and kafka and kafka.can_plan:
+                if dry_run and kafka:
                     generations.register(conn, spec, kafka.offsets)
                 found = work_order.find_work(conn, search, kafka)
                 if dry_run and kafka and isinstance(found, OffsetsRequest) and found.known.source != kafka.known.source:
@@ -146,11 +146,6 @@ def _heard(
 ) -> OffsetsResponse:
     """What Kafka says when so much is known; TopicChanged where its topic is not the line's."""
     spec, wants, known = search.spec, search.limits, asked.known
-    if asked.is_for_decoder:
-        # A recreated topic must not block prepared work, so it counts as having no records.
-        logs = kafka_offsets(None, replace(known.logs, may_lack=True))
-        logs = logs.of([n for n, each in enumerate(known.topics) if logs.topics.ids.get(each.name) == each.topic_id])
-        return OffsetsResponse(logs, known, tombstones.now(ledger, spec), logs, can_plan=False)
     before = end_of_interval(ledger, spec, wants.interval_end, wants.max_records or spec.max_records)
     if before and not asked.is_for_plan:
         # A large new batch must not block a replay or other work that is planned already.

@@ -29,9 +29,10 @@ from ratchet.protocol.leases import holds, lease
 from ratchet.protocol.plan import copy_cut
 from ratchet.protocol.planning.tombstones import ReadWindow
 from ratchet.protocol.prepare import prepare_if_complete
-from ratchet.protocol.versions import code_versions, decoders
+from ratchet.protocol.versions import code_versions
 from ratchet.sinks import stage
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.source import DECODER_VERSION
 
 IsActive = Callable[[str, str], bool]
 """(dag_id, run_id) → whether Airflow still has the run running."""
@@ -188,7 +189,7 @@ def open_transaction(
         "cutoff": cutoff and cutoff.to_json(),
         "accept_loss": accept_loss,
         "fills_gaps": fills_gaps,
-        **decoders.CURRENT,
+        "decoder_version": DECODER_VERSION,
     }
     row = Transaction.one(_insert_transaction(conn, values=values))
     code_versions.record(conn, spec, row.code_hash)
@@ -213,9 +214,6 @@ def take(conn: Connection, spec: Pipeline, row: Transaction, run: Run, *, afresh
     if row.state in (State.OPEN, State.PREPARED) and row.code_hash != code:
         why = f"the code version changed from {row.code_hash} to {code}"
         row = move(conn, row, State.ABORTED, who=str(run), why=why, reason=why)
-    if row.state in (State.OPEN, State.PREPARED) and decoders.is_outdated(spec, row):
-        why = decoders.describe(row)
-        row = move(conn, row, State.ABORTED, who=str(run), why=why, reason=why)
     if row.state in (State.OPEN, State.PREPARED) and stage.is_lost(conn, row):
         why = "its staging tables are missing, as after a restore"
         row = move(conn, row, State.ABORTED, who=str(run), why=why, reason=why)
@@ -224,7 +222,7 @@ def take(conn: Connection, spec: Pipeline, row: Transaction, run: Run, *, afresh
         epoch = {"epoch": row.epoch + 1, "code_hash": code, "deadline": deadline(spec)}
         epoch["imports_hash"] = code_versions.imports_hash(spec)
         before = dict.fromkeys(("prepared_at", "records", "verdict", "reason", "row_limits"))
-        row = move(conn, row, State.OPEN, who=str(run), why=why, **epoch, **before, **decoders.CURRENT)
+        row = move(conn, row, State.OPEN, who=str(run), why=why, **epoch, **before, decoder_version=DECODER_VERSION)
         copy_cut(conn, row, row.epoch - 1)
         code_versions.record(conn, spec, code)
     found = conn.execute(

@@ -53,7 +53,6 @@ from ratchet.protocol.revisions.applied import newest_applied
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.times import cutoffs
 from ratchet.protocol.turns import waits_for
-from ratchet.protocol.versions import decoders, stricter_decoders
 from ratchet.sinks import stage
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Applied, Delta, Sink, Taken, Touched
@@ -158,7 +157,6 @@ def _commit(
     # Step 1
     with ledger.begin() as conn:
         row = read_transaction(conn, spec.name, claim.txid, claim.revision)
-        has_gates = bool(spec.gates) or stricter_decoders.applies(conn, spec, row)
     if row.state == State.OPEN and row.revision:
         with ledger.begin() as conn:
             row = read_transaction(conn, spec.name, claim.txid, claim.revision, lock=True)
@@ -170,8 +168,7 @@ def _commit(
         return ended, False
     _check_code(spec, row)
     # Step 2
-    if has_gates:
-        judge(ledger, spec, row)
+    judge(ledger, spec, row)
     if row.revision:
         outcome = _commit_revision(ledger, spec, claim, row.epoch, opens, check_files)
     else:
@@ -226,8 +223,6 @@ def _check_code(spec: Pipeline, row: Transaction) -> None:
             f"{row.pipeline}: {row} was prepared with code version {row.code_hash}, but this process has "
             f"{spec.code_hash}. Nothing was changed. The next run will reprocess it with the deployed code"
         )
-    if decoders.is_outdated(spec, row):
-        raise OtherCode(f"{row.pipeline}: {row}: {decoders.describe(row)}; the next run processes it again")
 
 
 def _check_meaning(row: Transaction, other: str | None) -> None:
@@ -269,8 +264,7 @@ def advance(conn: Connection, spec: Pipeline, line: Line, by: Transaction | None
         is_own = by is not None and by.txid == turn_of(head)
         row = by if by is not None and is_own else read_transaction(conn, spec.name, turn_of(head), lock=True)
         is_ready = row.state == State.PREPARED and row.halted_at is None and row.code_hash == spec.code_hash
-        is_ready = is_ready and not decoders.is_outdated(spec, row) and direct.may_commit(spec, row, checked)
-        is_ready = is_ready and cutoffs.is_respected(spec, line)
+        is_ready = is_ready and direct.may_commit(spec, row, checked) and cutoffs.is_respected(spec, line)
         if row.state != State.VOIDED and not (is_ready and other is None and is_passed(spec, row)):
             break
         if orphans.of_transaction(conn, row):

@@ -20,7 +20,6 @@ from ratchet.protocol.gate_kinds import Answer, Gate, Prepared
 from ratchet.protocol.offsets import sink_starts
 from ratchet.protocol.revisions import waivers
 from ratchet.protocol.revisions.applied import newest_whole, voted_of
-from ratchet.protocol.versions import stricter_decoders
 from ratchet.protocol.votes import read_votes, rows_of
 from ratchet.sinks import stage
 from ratchet.sinks.lookup import sinks_of
@@ -32,22 +31,17 @@ def judge(ledger: Ledger, spec: Pipeline, row: Transaction) -> None:
 
     An epoch that has its verdict is not asked again. Raises Refused with the numbers of the gate that said no.
     """
-    if row.state != State.PREPARED or row.verdict is not None or not (spec.gates or stricter_decoders.may_apply(spec)):
+    if row.state != State.PREPARED or row.verdict is not None or not spec.gates:
         return
     with ledger.snapshot() as conn:
         now = read_transaction(conn, row.pipeline, row.txid, row.revision)
-        is_upgrade = stricter_decoders.applies(conn, spec, row)
-        if _is_over(now, row) or not (spec.gates or is_upgrade):
+        if _is_over(now, row):
             return
         erased = record_erasures.count(conn, spec.name, row.txid) if row.revision else 0
         skipping = frozenset(sink_starts.for_transaction(conn, spec, row.txid))
         prepared = replace(_prepared(conn, spec, row), erased=erased, skipping=skipping)
         said = {gate.title: _ask(conn, cast(Gate, gate), prepared) for gate in spec.gates}
         said = {gate.title: waivers.reconsider(conn, row, gate, prepared, said[gate.title]) for gate in spec.gates}
-        if is_upgrade and (objection := stricter_decoders.objection(conn, prepared)):
-            said[stricter_decoders.TITLE] = objection
-    if not said:
-        return
     noes = [f"gate {name!r}: {numbers['why']}" for name, numbers in said.items() if not numbers["yes"]]
     with ledger.begin() as conn:
         now = read_transaction(conn, row.pipeline, row.txid, row.revision, lock=True)

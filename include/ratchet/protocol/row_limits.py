@@ -11,7 +11,7 @@ from dataclasses import replace
 from hashlib import sha256
 from typing import Any, cast
 
-from sqlalchemy import Connection, Executable, exists, select, update
+from sqlalchemy import Connection, Executable, select, update
 
 from ratchet.destinations.port import Destination, Owner
 from ratchet.errors import RatchetError
@@ -20,7 +20,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.row_limits import RowLimit, RowLimits
 from ratchet.ledger.rows import DestinationRow, Transaction
-from ratchet.ledger.schema import destinations, slices, transactions
+from ratchet.ledger.schema import destinations, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import update_row
 from ratchet.logs import get_logger
@@ -88,10 +88,6 @@ def pin(conn: Connection, spec: Pipeline, row: Transaction) -> Transaction:
         limits = for_replay(conn, spec, row.txid)
     else:
         limits = current(conn, spec)
-    (first, *_) = limits.alternatives
-    if any(limit.destination for limit in first) and _has_votes(conn, row):
-        # An older release cast those votes without asking the destinations, and a replay must keep their rows.
-        limits = replace(limits, alternatives=(tuple(limit for limit in first if not limit.destination),))
     values = {"row_limits": limits.to_json()}
     return Transaction.one(_update(conn, row.pipeline, row.txid, row.revision, values=values))
 
@@ -178,9 +174,3 @@ def _attached(spec: Pipeline, known: Mapping[str, DestinationRow]) -> Iterator[t
 def _digest(destination: Destination, owner: Owner) -> str:
     """Identify what a report was made for, so that a changed spec does not use it."""
     return sha256(f"{destination!r} {owner!r}".encode()).hexdigest()[:16]
-
-
-def _has_votes(conn: Connection, row: Transaction) -> bool:
-    c = slices.c
-    voted = exists().where(c.pipeline == row.pipeline, c.txid == row.txid, c.epoch == row.epoch, c.voted_at.isnot(None))
-    return conn.execute(select(voted)).scalar_one()

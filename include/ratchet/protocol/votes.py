@@ -13,7 +13,7 @@ from sqlalchemy import Connection, Executable, func, select, update
 from sqlalchemy.exc import ProgrammingError
 
 from ratchet.errors import Fenced, NotRevisable, OtherCode, Refused
-from ratchet.ledger import history, letters, topic_rows, writers
+from ratchet.ledger import history, letters, migrations, topic_rows, writers
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.fence import check_try, read_slice
@@ -34,7 +34,7 @@ from ratchet.protocol.plan import read_ranges
 from ratchet.protocol.planning import tombstones
 from ratchet.protocol.prepare import Prepared, prepare_if_complete
 from ratchet.protocol.times import cutoffs
-from ratchet.protocol.versions import code_versions, key_exemptions
+from ratchet.protocol.versions import code_versions
 from ratchet.sinks import delta, positions, stage
 from ratchet.sinks.encoding.spans import are_disjoint, may_contain
 from ratchet.sinks.lookup import sinks_of
@@ -81,6 +81,7 @@ def take_try(ledger: Ledger, spec: Pipeline, claim: Claim, slice_number: int) ->
             return NothingToDo(
                 NoTry.VOTED, f"{where}: nothing to do, attempt {current.try_number} already completed it"
             )
+        migrations.check_pipeline(conn, claim.pipeline)
         late = tombstones.overdue(conn, spec, row)
         if late:
             raise late
@@ -111,12 +112,6 @@ def work_of(conn: Connection, spec: Pipeline, row: Transaction) -> list[SliceWor
         return works
     limits = row_limits.as_committed(conn, row.pipeline, row.txid)
     return [replace(work, limits=limits) for work in works]
-
-
-def work_as_committed(conn: Connection, spec: Pipeline, commits: Sequence[Transaction]) -> list[SliceWork]:
-    """Return the slices that recompute a commit and its releases."""
-    was_strict = all(each.decoder_version == key_exemptions.STRICT_DECODER for each in commits)
-    return [replace(work, exempt_key_fields={}) if was_strict else work for work in work_of(conn, spec, commits[-1])]
 
 
 @dataclass(frozen=True)
@@ -263,8 +258,6 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
     source = source_of(conn, row.pipeline, row.txid)
     topics = topic_rows.of_source(conn, row.pipeline, source)
     is_checked = row.revision and row.state == State.OPEN and not row.may_lose_values
-    # All slices of an epoch follow the rules with which it began.
-    is_strict = row.state == State.OPEN and row.decoder_version == key_exemptions.STRICT_DECODER
     manifest = keeping.manifest_to_read(conn, row)
     keeps = spec.keep_records is not None and row.state == State.OPEN and row.releases is None and manifest is None
     return SliceWork(
@@ -278,7 +271,6 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
         source=source,
         lineages=lineages(conn, row.pipeline, source),
         releases=row.releases,
-        exempt_key_fields={} if is_strict else key_exemptions.exempt_fields(conn, spec, row.txid),
         cutoff=cutoffs.applicable(spec, row.cutoff),
         limits=RowLimits.from_json(row.row_limits),
         was_committed=row.revision > 0 or row.state == State.COMMITTED,

@@ -237,15 +237,6 @@ class Kafka(MetadataClient):
         """
         return self._with_retries(lambda: self._count(r), f"READ on topic {r.topic!r}")
 
-    def read_keys(self, r: OffsetRange) -> list[tuple[bytes, object]]:
-        """Return the key and headers of each committed record that has a key."""
-
-        def read() -> list[tuple[bytes, object]]:
-            records = (record for polled in self._committed(r) for record in polled)
-            return [(record.key, record.headers or None) for record in records if record.key is not None]
-
-        return self._with_retries(read, f"READ on topic {r.topic!r}")
-
     def read_timestamps(
         self,
         ranges: Sequence[OffsetRange],

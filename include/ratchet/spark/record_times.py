@@ -75,4 +75,4 @@ def dead_letter_spans(
 
 
 def _intake(spec: Pipeline, topics: Topics, endpoints: Mapping[str, Endpoint]) -> Intake:
-    return replace(Intake.of(spec, topics, Servers({}, endpoints), None), was_committed=True, exempt_key_fields=None)
+    return replace(Intake.of(spec, topics, Servers({}, endpoints), None), was_committed=True, whole_key=False)

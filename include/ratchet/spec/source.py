@@ -139,7 +139,7 @@ class DeclaredFormat(Declaration, ABC, frozen=True):
 
     @property
     def corrected_in(self) -> int:
-        """The last DECODER_VERSION that corrected wrong values of this format. Older epochs are processed again."""
+        """The last DECODER_VERSION that corrected wrong values of this format. Results of older ones are stale."""
         return 1
 
 

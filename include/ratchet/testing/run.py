@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.formats.envelope import Envelope, needs_value_in_every_row, needs_whole_key
+from ratchet.formats.envelope import Envelope, needs_value_in_every_row
 from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import LineTopic, Topics, of_line
 from ratchet.ledger.work import OffsetRange, SliceWork
@@ -29,7 +29,7 @@ from ratchet.spark.execution.late import reject_late
 from ratchet.spark.execution.tally import Tally
 from ratchet.spark.servers import Servers
 from ratchet.spec.columns import Column
-from ratchet.spec.key_rule import may_merge_times
+from ratchet.spec.key_rule import may_merge_times, needs_whole_key
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import is_document
 from ratchet.testing.records import TIME, batch_of
@@ -133,7 +133,6 @@ def outputs_of(
         spec.source,
         key_required=key_required,
         whole_key=needs_whole_key(spec),
-        exempt_key_fields=work.exempt_key_fields if work else {},
         private=spec.private,
         endpoints=endpoints,
         deletions=spec.deletion_columns,

@@ -11,11 +11,13 @@ from sqlalchemy.exc import IntegrityError
 from ratchet import Append
 from ratchet.errors import Fenced, IllegalMove, NotRevisable
 from ratchet.ledger import history
+from ratchet.ledger.migrations import HEAD
 from ratchet.ledger.schema import metadata, pipelines, transactions
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Run
 from ratchet.operate.deletion.prune import _delete_batch, lines_of, prune
 from ratchet.operate.replays.replay import ask
+from ratchet.operate.upgrade.schema import upgrade_schema
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skip, Skipped
@@ -124,6 +126,8 @@ def test_first_kept_transaction_was_voided_and_replayed_after_its_successor(whol
         with monkeypatch.context() as patch, pytest.raises(IntegrityError):
             patch.setattr(history, "first_commit", lambda conn, name, _: history.last_commit(conn, name))
             prune(whole, SPEC, "old", "me")
+        with whole.begin() as conn:
+            upgrade_schema(conn, HEAD, "me", print)
     assert prune(whole, SPEC, "old", "me").last == 1
     assert faults(whole) == [] and txids(whole)["events"] == {2, 3}
 

@@ -44,18 +44,17 @@ def dead_letters(box):
 
 @pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
-    ("before", "after", "value", "name", "recorded"),
+    ("before", "after", "value", "name"),
     [
-        ("v int", "v int, region string not null", 1, "region", True),
-        ("v int", "v int, region string not null", 1, "region", False),
-        ("v int", "v int, region string from _headers.region not null", 1, "region", True),
-        ("v int", "v int from other not null", None, "v", True),
-        ("v struct<a: int>", "v struct<a: int, b: int not null>", {"a": 1}, "v.b", True),
-        ("v array<struct<a: int>>", "v array<struct<a: int, b: struct<a: int> not null>>", [{"a": 1}], "v.b", True),
+        ("v int", "v int, region string not null", 1, "region"),
+        ("v int", "v int, region string from _headers.region not null", 1, "region"),
+        ("v int", "v int from other not null", None, "v"),
+        ("v struct<a: int>", "v struct<a: int, b: int not null>", {"a": 1}, "v.b"),
+        ("v array<struct<a: int>>", "v array<struct<a: int, b: struct<a: int> not null>>", [{"a": 1}], "v.b"),
     ],
 )
-def test_a_new_required_field_keeps_the_history(loaded, before, after, value, name, recorded):
-    box = loaded(shop(Json(f"id int, {before}")), [{"id": n, "v": value} for n in range(200)], recorded)
+def test_a_new_required_field_keeps_the_history(loaded, before, after, value, name):
+    box = loaded(shop(Json(f"id int, {before}")), [{"id": n, "v": value} for n in range(200)])
     box.deploy(shop(Json(f"id int, {after}")))
     refusal(box, f"in 200 records.*Declare {name} without `not null`")
     box.deploy(shop(Json(f"id int, {after.replace(' not null', '')}")))
@@ -71,14 +70,6 @@ def test_a_key_may_become_required_only_if_it_was_read(loaded):
     for key in "k int", "renamed int not null":
         box.deploy(shop(Json("id int"), key=key))
         box.replay(1)
-    assert column(box, "id") == [2]
-
-
-@slow
-def test_a_stored_column_of_an_unrecorded_format_may_become_required(loaded):
-    box = loaded(shop(Json("id int, v int"), "id int, v int"), [{"id": 1}, {"id": 2, "v": 2}], recorded=False)
-    box.deploy(shop(Json("id int, v int not null"), "id int, v int"))
-    box.replay(1)
     assert column(box, "id") == [2]
 
 

@@ -161,7 +161,6 @@ def test_upgrade_makes_only_later_edits_stale(open_shop, rates, stored, has_sibl
         rates.with_name("job.py").write_text(f"import beside_{rates.parent.name}{READER}")
     shop = open_shop(PLAIN, transform=f"{rates.parent.name}.job:transform")
     shop.box.query(f"update ratchet.transactions set imports_hash = {stored}")  # noqa: S608
-    shop.box.query(f"update ratchet.code_versions set imports_hash = nullif({stored}, '')")  # noqa: S608
     assert shop.spans() == []
     migrate(shop.box.url, [shop.box.spec])
     assert shop.spans() == []

@@ -5,7 +5,6 @@ import json
 import re
 from contextlib import ExitStack
 from decimal import Decimal
-from functools import partial
 
 import msgspec
 import pyarrow as pa
@@ -41,11 +40,9 @@ slow = pytest.mark.slow
 def loaded(postgres):
     with ExitStack() as stack:
 
-        def load(spec, records, recorded=True):
+        def load(spec, records):
             box = stack.enter_context(Sandbox(spec, postgres.ledger_url))
             box.commit(records)
-            if not recorded:
-                box.query("delete from ratchet.code_versions")
             return box
 
         yield load
@@ -100,19 +97,18 @@ FORMATS = {
 
 @pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
-    ("kind", "declaration", "recorded"),
+    ("kind", "declaration"),
     [
-        ("debezium", "cost int", True),
-        ("debezium", "cost int", False),
-        ("debezium", "price int from cost", False),
-        ("json", "price int from cost", True),
-        ("json", "cost int not null", False),
-        ("array", "cost bigint not null", True),
-        ("connect", "cost int", True),
-        ("msgpack", "price int from cost not null", True),
+        ("debezium", "cost int"),
+        ("debezium", "price int from cost"),
+        ("json", "price int from cost"),
+        ("json", "cost int not null"),
+        ("array", "cost bigint not null"),
+        ("connect", "cost int"),
+        ("msgpack", "price int from cost not null"),
     ],
 )
-def test_a_renamed_field_needs_its_earlier_name(loaded, kind, declaration, recorded):
+def test_a_renamed_field_needs_its_earlier_name(loaded, kind, declaration):
     declare, encode = FORMATS[kind]
 
     def spec(ddl):
@@ -122,7 +118,7 @@ def test_a_renamed_field_needs_its_earlier_name(loaded, kind, declaration, recor
 
     # The rename falls within the transaction, so neither field is absent from all of its records.
     rows = [encode({"id": 1, "price": 10}), b"broken", encode({"id": 2, "cost": 20})]
-    box = loaded(spec("price int"), [Record(row, key=str(n)) for n, row in enumerate(rows)], recorded)
+    box = loaded(spec("price int"), [Record(row, key=str(n)) for n, row in enumerate(rows)])
     box.deploy(spec(declaration))
     message = refusal(box, r"had a value, in 1 record \(shop-0 offset 0")
     box.deploy(spec(re.search("declare the column as `(.*?)`", message)[1]))
@@ -131,8 +127,7 @@ def test_a_renamed_field_needs_its_earlier_name(loaded, kind, declaration, recor
 
 
 @slow
-@pytest.mark.parametrize("recorded", [True, False])
-def test_a_transform_does_not_hide_a_rename(loaded, recorded):
+def test_a_transform_does_not_hide_a_rename(loaded):
     def spec(field):
         return shop(
             Json(f"id int, {field} int"),
@@ -140,62 +135,21 @@ def test_a_transform_does_not_hide_a_rename(loaded, recorded):
             transform=f"{__name__}:to_amount",
         )
 
-    box = loaded(spec("price"), [{"id": 1, "price": 10}], recorded)
+    box = loaded(spec("price"), [{"id": 1, "price": 10}])
     box.deploy(spec("cost"))
     refusal(box, "column cost .*price")
 
 
-def doubled(rows: pa.Table):
-    return {"t": rows.append_column("amount", pc.multiply(rows.column(1), pa.scalar(2, pa.int32())))}
-
-
-def doubling(private, fields):
-    return shop(Json(f"id int, {fields}"), "id int, amount int", transform=f"{__name__}:doubled", private=private)
-
-
-@slow
-def test_a_private_load_without_drift_proves_a_rename(loaded):
-    box = loaded(doubling(True, "price int"), [{"id": 1, "price": 7}], recorded=False)
-    box.deploy(doubling(True, "cost int"))
-    refusal(box, "from cost or price")
-
-
-@slow
-@pytest.mark.parametrize("private", [True, False])
-def test_a_rename_that_cannot_be_proven_is_a_warning(loaded, private):
-    spec = partial(doubling, private)
-    box = loaded(spec("price int"), [{"id": 1, "price": 7, "unread": "x"}], recorded=False)
-    if not private:
-        box.query("update ratchet.slices set drift = null")  # As before drift was recorded.
-    box.deploy(spec("cost int"))
-    with pytest.warns(UserWarning, match="Column cost .* `from OTHER_NAME or cost`") as warnings:
-        box.replay(1)
-    assert "price" not in str(warnings[0].message)
-    box.deploy(spec("cost int from price or cost"))
-    box.replay(1)
-    assert column(box, "amount") == [14]
-
-
-@slow
-@pytest.mark.filterwarnings("error::UserWarning")
-@pytest.mark.parametrize(("private", "other"), [(False, 3), (True, "text")])
-def test_no_warning_for_a_field_that_cannot_be_the_earlier_one(loaded, private, other):
-    box = loaded(doubling(private, "price int"), [{"id": 1, "price": 7}, {"id": 2, "other": other}], recorded=False)
-    box.deploy(doubling(private, "price int, flag boolean"))
-    box.replay(1)
-    assert column(box, "amount") == [14, None]
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "recorded"), [("debezium", True), ("connect", True), ("debezium", False)])
-def test_a_changed_scale_needs_acceptance(loaded, kind, recorded):
+@pytest.mark.parametrize("kind", ["debezium", "connect"])
+def test_a_changed_scale_needs_acceptance(loaded, kind):
     declare, encode = FORMATS[kind]
 
     def spec(digits, **scales):
         ddl = f"v decimal({digits})"
         return shop(declare(ddl, scales=scales), Upsert("t", key="id int", columns=ddl), "id int")
 
-    box = loaded(spec("10,2"), [Record(encode({"id": 1, "v": "BOI="}), key="1")], recorded)
+    box = loaded(spec("10,2"), [Record(encode({"id": 1, "v": "BOI="}), key="1")])
     box.deploy(spec("12,4", v=4))
     refusal(box, r"at scale 2 and is now read at scale 4.*scales=\{'v': 2\}")
     box.deploy(spec("12,4", v=2))
@@ -305,14 +259,13 @@ def test_an_intended_change_is_replayed(loaded, before, after, record, ids):
 
 
 @slow
-@pytest.mark.parametrize("recorded", [True, False])
 @pytest.mark.parametrize(
     ("stored", "added", "transform"),
     [("", "w int", None), (", v int", "w string", None), ("", "w string", f"{__name__}:unchanged")],
 )
-def test_an_added_column_can_be_unrelated_to_a_removed_one(loaded, stored, added, transform, recorded):
+def test_an_added_column_can_be_unrelated_to_a_removed_one(loaded, stored, added, transform):
     records = [{"id": 1, "v": 5}, {"id": 2, "v": 6, "w": 7 if added == "w int" else "7"}]
-    box = loaded(shop(Json("id int, v int"), f"id int{stored}", transform=transform), records, recorded)
+    box = loaded(shop(Json("id int, v int"), f"id int{stored}", transform=transform), records)
     box.deploy(shop(Json(f"id int, {added}"), f"id int, {added}", transform=transform))
     box.replay(1)
     assert column(box, "w") == [None, records[1]["w"]]
@@ -320,10 +273,9 @@ def test_an_added_column_can_be_unrelated_to_a_removed_one(loaded, stored, added
 
 @slow
 @pytest.mark.parametrize(("stored", "transform"), [("price", None), ("amount", f"{__name__}:to_amount")])
-@pytest.mark.parametrize("recorded", [True, False])
-def test_an_added_column_cannot_replace_stored_values_with_nulls(loaded, stored, transform, recorded):
+def test_an_added_column_cannot_replace_stored_values_with_nulls(loaded, stored, transform):
     before = shop(Json("id int, price int"), f"id int, {stored} int", transform=transform)
-    box = loaded(before, [{"id": 1, "price": 5}], recorded)
+    box = loaded(before, [{"id": 1, "price": 5}])
     box.deploy(shop(Json("id int, amount int"), "id int, amount int"))
     refusal(box, "from amount or price")
 
@@ -339,12 +291,12 @@ def test_a_transform_may_reject_records(loaded):
 
 
 @slow
-def test_only_a_corrected_decoder_may_reject_the_same_declaration(loaded):
+def test_a_corrected_decoder_rejects_loaded_records_only_with_consent(loaded):
     box = loaded(shop(KafkaConnect("id int")), [{"id": 1}])
     box._records[0] = {"id": "unreadable today"}
-    refusal(box, "rejects")
     box.query("set session_replication_role = replica; update ratchet.transactions set decoder_version = 3")
-    box.replay(1)
+    refusal(box, "rejects")
+    box.replay(1, accept_loss=True)
     assert column(box, "id") == []
 
 
@@ -393,18 +345,6 @@ def test_a_sinks_rename_links_two_declared_fields(loaded, before, after):
     box = loaded(shop(Json(f"id int, {before}"), "id int, price int"), [{"id": 1, "price": 10}])
     box.deploy(shop(Json(f"id int, {after}"), Append("t", columns="id int, cost int", renamed={"cost": "price"})))
     refusal(box, "from cost or price")
-
-
-@slow
-@pytest.mark.parametrize(
-    ("before", "after", "stored"),
-    [("v int from a not null", "v int from b.c not null", "v int not null"), ("v int", "v int from b.c", "v int")],
-)
-def test_an_unrecorded_format_is_inferred_from_the_sink(loaded, before, after, stored):
-    old, new = (shop(each, f"id int, {stored}") for each in pair(Json, before, after))
-    box = loaded(old, [{"id": 1, "a" if "from a" in before else "v": 10}, {"id": 2, "b": {"c": 20}}], recorded=False)
-    box.deploy(new)
-    refusal(box, "offset 0")
 
 
 @slow

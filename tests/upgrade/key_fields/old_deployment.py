@@ -1,4 +1,4 @@
-"""Run with an earlier release: migrates, loads each named pipeline's topic, and prints the refusals."""
+"""Run with an earlier release: migrates, and loads each named pipeline's topic."""
 
 import sys
 from datetime import UTC, datetime
@@ -6,16 +6,15 @@ from itertools import count
 from pathlib import Path
 from time import time_ns
 
-from ratchet import Refused, command
+from ratchet import Pipeline
 from ratchet.source.kafka import Kafka
 from ratchet.spec.loading import load_pipeline
 from ratchet.testing import Record, Sandbox
-from tests.upgrade.format2.tasks import ratchet
+from tests.upgrade.format2.tasks import command, ratchet
 
 
-def load(name: str) -> None:
+def load(spec: Pipeline) -> None:
     """Do a pipeline's pending work with its real ledger and topic. The sandbox's job takes the place of Spark."""
-    spec = load_pipeline(name)
     with command.ledger_of_environment() as ledger, Kafka(command.kafka_properties()) as kafka:
         offsets, box = kafka.offsets(spec.source), Sandbox(spec)
         polls = kafka._committed(offsets.range(0, offsets.beginning[0], offsets.stable[0]))
@@ -34,7 +33,4 @@ if __name__ == "__main__":
     assert Path(command.__file__).is_relative_to(Path.cwd()), "the current code was imported instead of the release"
     ratchet("migrate")
     for pipeline in sys.argv[1:]:
-        try:
-            load(pipeline)
-        except Refused as error:
-            print(error)
+        load(load_pipeline(pipeline))

@@ -23,7 +23,6 @@ from deltalake.transaction import AddAction, RemoveAction
 from ratchet.destinations import manifests
 from ratchet.destinations.delta_lake.client import ConcurrentChange, DeltaLakeClient, retry_conflicts
 from ratchet.destinations.delta_lake.files import all_files, logged_partition, of_transaction
-from ratchet.destinations.delta_lake.relocation import with_misread_bounds
 from ratchet.destinations.delta_lake.staging import WRITTEN_FOR, DeltaStaging, statistics_of, to_json
 from ratchet.destinations.direct import Publisher, Staged
 from ratchet.destinations.manifests import TableLayout
@@ -96,7 +95,7 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
         if table is None or self._mark(table) != at:
             return False
         files, now = self._checked_files(table, staged), time.time_ns() // 1_000_000
-        if (staged.replaces or with_misread_bounds(table)) and self._relocate(table):
+        if staged.replaces and self._relocate(table):
             return self._publish(at, to, staged)
         removed, rewritten = self._without(table, staged.txid, now) if staged.replaces else ([], [])
         added = [

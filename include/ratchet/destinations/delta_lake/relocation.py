@@ -45,10 +45,10 @@ def encode(path: str) -> str:
 def mishandled(table: DeltaTable, *, tildes: bool) -> set[str]:
     """Return the logged paths of the files that need a new log entry. A `~` makes only delta-rs's OPTIMIZE fail."""
     misnamed = {path for path in _logged_paths(table) if encode(unquote(path)) != path or (tildes and "~" in path)}
-    return misnamed | with_misread_bounds(table)
+    return misnamed | _with_misread_bounds(table)
 
 
-def with_misread_bounds(table: DeltaTable) -> set[str]:
+def _with_misread_bounds(table: DeltaTable) -> set[str]:
     """Return the logged paths of files whose upper bounds may be too low, because an earlier release escaped them."""
     files, paths = all_files(table), set[str]()
     for field in files.schema:

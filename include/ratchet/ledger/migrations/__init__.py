@@ -13,7 +13,7 @@ from sqlalchemy import Connection, text
 from ratchet.errors import NotMigrated
 
 FORMAT_1 = "0001"
-"""The revision of a format 1 ledger, which `ratchet.operate.format1` converts to BASELINE."""
+"""The revision of a format 1 ledger, which `ratchet migrate` converts to BASELINE."""
 BASELINE = "0001_eacc16a9"
 """The revision that `0001_ledger.py` creates: format 2."""
 REVISION = BASELINE
@@ -46,6 +46,18 @@ def check(conn: Connection) -> None:
     found = conn.execute(text("select version_num from ratchet.alembic_version")).scalar_one_or_none()
     if found != HEAD:
         raise mismatch(found)
+
+
+def is_pending(conn: Connection, pipeline: str) -> bool:
+    """Return whether a revision has stopped the pipeline until `ratchet migrate` checks its spec."""
+    query = text("select upgrade_pending from ratchet.pipelines where pipeline = :pipeline")
+    return bool(conn.scalar(query, {"pipeline": pipeline}))
+
+
+def check_pipeline(conn: Connection, pipeline: str) -> None:
+    """Raise NotMigrated if the pipeline's upgrade is pending."""
+    if is_pending(conn, pipeline):
+        raise NotMigrated(f"{pipeline}: its upgrade is not complete. Run `ratchet migrate {pipeline}`")
 
 
 def can_upgrade(revision: str | None) -> bool:

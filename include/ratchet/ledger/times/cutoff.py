@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime
 from zoneinfo import ZoneInfo
 
 from ratchet.spec.periods import Periods
@@ -32,10 +32,7 @@ class Cutoff:
     def from_json(cls, stored: Mapping[str, str] | None) -> Cutoff | None:
         if not stored:
             return None
-        time = datetime.fromisoformat(stored["time"])
-        # Earlier releases stored no day. The nearest midnight in UTC gives it for offsets of up to 12 hours.
-        day = date.fromisoformat(stored["day"]) if "day" in stored else (time + timedelta(hours=12)).date()
-        return cls(stored["column"], time, day)
+        return cls(stored["column"], datetime.fromisoformat(stored["time"]), date.fromisoformat(stored["day"]))
 
     def to_json(self) -> dict[str, str]:
         return {"column": self.column, "time": self.time.astimezone(UTC).isoformat(), "day": self.day.isoformat()}

@@ -177,9 +177,7 @@ def _start_prune(conn: Connection, spec: Pipeline, reason: str, who: str, batche
         raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
     before = newest(conn, spec.name)
     if before is not None and before.finished_at is None:
-        # Earlier releases could choose a border at which the prune never finished.
-        resumed = update(prunes).where(prunes.c.id == before.id).values(_border(conn, spec.name, before.last_txid))
-        return Prune.one(conn.execute(resumed.returning(prunes)))
+        return before
     until = last_prunable(conn, spec, line, batches)
     if until <= line.pruned:
         setting = "keep_deltas" if spec.keep_history is None else "keep_history"
@@ -199,7 +197,7 @@ def _start_prune(conn: Connection, spec: Pipeline, reason: str, who: str, batche
             pipeline=spec.name,
             first_txid=line.pruned + 1,
             last_txid=until,
-            **_border(conn, spec.name, until),
+            **border_after(conn, spec.name, until),
             reached=line.pruned,
             rows={},
             who=who,
@@ -210,7 +208,7 @@ def _start_prune(conn: Connection, spec: Pipeline, reason: str, who: str, batche
     return Prune.one(inserted)
 
 
-def _border(conn: Connection, pipeline: str, until: int) -> dict[str, object]:
+def border_after(conn: Connection, pipeline: str, until: int) -> dict[str, object]:
     """Return the columns of `prunes` that anchor the hash chain after a txid."""
     first = history.first_commit(conn, pipeline, until + 1)
     assert first is not None, "the newest committed transaction stays"

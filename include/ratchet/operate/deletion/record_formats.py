@@ -89,7 +89,7 @@ def _commits(conn: Connection, pipeline: str, first: int, last: int) -> Iterator
     query = select(c.code_hash).where(*are_applied(pipeline, first, last)).group_by(c.code_hash)
     hashes: Sequence[str] = conn.scalars(query.order_by(func.max(c.committed_at).desc())).all()
     versions = code_versions.load(conn, pipeline, hashes)
-    return (Commit(versions.get(each), {}, 0) for each in hashes)
+    return (Commit(versions.get(each), {}) for each in hashes)
 
 
 def _reading(source: Topic, conditions: Conditions) -> list[Reading]:

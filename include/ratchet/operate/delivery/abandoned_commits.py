@@ -52,7 +52,7 @@ def abandon(conn: Connection, spec: Pipeline, reason: str, who: str) -> list[str
 
 
 def abandon_if_running(ledger: Ledger, spec: Pipeline) -> list[str]:
-    """Abandon the commits that `resume` did not see, because an older release or an outdated spec was in use."""
+    """Abandon the commits that `resume` did not see, because an outdated spec was in use."""
     with ledger.begin() as conn:
         line = lock_pipeline(conn, spec.name) if retired_with_commits(conn, spec) else None
         if line is None or line.is_paused_before(line.turn):

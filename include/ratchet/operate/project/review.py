@@ -13,12 +13,14 @@ from dataclasses import replace
 import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]: it has none
 
 from ratchet.errors import RatchetError, SettingsError
-from ratchet.formats.envelope import Envelope, needs_whole_key
+from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import counted
 from ratchet.operate.project.omissions import omitted_fields
 from ratchet.operate.project.suggestion import Suggestion
 from ratchet.operate.project.topic_sample import Sample
 from ratchet.operate.project.value_notes import value_notes
+from ratchet.spark.execution.intake import Intake
+from ratchet.spark.servers import Servers
 from ratchet.spec.columns import RecordPart, parse_columns
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import shell_word
@@ -83,17 +85,10 @@ def trial(spec: Pipeline, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoi
     """Decode the sample as a run would. Return a description of the result, and whether any record failed."""
     if not sample.num_rows:
         return ["the spec was not checked against records, because none were sampled"], False
-    needs_key = any(sink.needs_key for sink in spec.sinks)
+    intake = Intake.of(spec, Topics.one(spec.source.title), Servers({}, endpoints), None)
     try:
-        envelope = Envelope(
-            spec.source,
-            key_required=needs_key,
-            whole_key=needs_whole_key(spec),
-            endpoints=endpoints,
-            deletions=spec.deletion_columns,
-            repeat_value=False,
-        )
-        opened = envelope.open(sample)
+        # `value_notes` reports the local times.
+        opened = replace(intake, repeat_value=False, event_column=None).envelope().open(sample)
         notes = list(value_notes(spec.source, sample, opened.rows, endpoints))
     except RatchetError as error:
         return [f"the spec could not decode the sample: {error}"], True

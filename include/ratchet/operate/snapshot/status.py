@@ -205,8 +205,6 @@ class Status:
     """The destinations that lack totals which a migration has recomputed. Set by `ratchet status`."""
     dead_letters: Unreleased | None = None
     """Set if the pipeline has unreleased dead letters."""
-    key_warning: str | None = None
-    """Set by `ratchet status` if the pipeline loads undeclared fields of the Kafka key."""
     gaps: tuple[GapReport, ...] = ()
     """The rows that sinks and destinations lack."""
     replay_window: ReplayWindow | None = None

@@ -41,7 +41,7 @@ def format_status(status: Status) -> list[str]:
     lines += [f"  ERASURE PENDING: {each.message}" for each in status.pending_erasures]
     if excess := status.excessive_runs:
         lines.append(f"  TOO MANY RUNS: {excess.message}. {excess.remedy}")
-    lines += [f"  WARNING: {each}" for each in (status.start_warning, status.key_warning) if each]
+    lines += [f"  WARNING: {status.start_warning}"] if status.start_warning else []
     lines += [f"  {line}" for line in status.new_topics.describe()] if status.new_topics else []
     lines += [f"  {each}" for each in status.source_differences]
     for drift in status.drift:

@@ -52,8 +52,6 @@ class OffsetsRequest:
     known: Known
     is_for_plan: bool = True
     """False if the offsets are needed to take over work that has already started."""
-    is_for_decoder: bool = False
-    """Whether the only question is if Kafka still has the records of votes from an older decoder."""
 
 
 @dataclass(frozen=True)
@@ -66,8 +64,6 @@ class OffsetsResponse:
     """The time of the request by the ledger's clock. Set only for a compacted topic."""
     of_all: TopicOffsets | None = None
     """The offsets including removed topics, which started work may need. None if they were fetched only for a plan."""
-    can_plan: bool = True
-    """False if the topics were not checked against the ledger."""
     capacity: Capacity | None = None
     """The measurements of a large backlog, if sizes are derived from them."""
     day_cut: backlog.Cut | None = None

@@ -32,7 +32,6 @@ from ratchet.protocol.revisions.retained_offsets import RetainedOffsets
 from ratchet.protocol.row_limits import ConnectionOf
 from ratchet.protocol.times import cutoffs
 from ratchet.protocol.turns import waits_for
-from ratchet.protocol.versions import decoders
 from ratchet.spec.pipeline import Pipeline
 
 T = TypeVar("T")
@@ -119,10 +118,6 @@ class Search:
     def requested_txids(self) -> Sequence[int]:
         return self.request.txids if self.request else ()
 
-    @property
-    def plan_offsets(self) -> OffsetsResponse | None:
-        return self.kafka if self.kafka and self.kafka.can_plan else None
-
 
 def find_work(conn: Connection, search: Search, kafka: OffsetsResponse | None) -> Outcome:
     """Lock the pipeline and try the run's sources. An OffsetsRequest means: ask Kafka, and call again."""
@@ -159,7 +154,7 @@ def _first(conn: Connection, line: Line, search: Search, sources: Sequence[Sourc
 
 def _new_records(conn: Connection, line: Line, search: Search) -> Outcome:
     """Allocate a transaction. If that is not possible, try the order's `if_not_allocated`."""
-    outcome = allocate.allocate_next(conn, search.spec, line, search.run, search.plan_offsets, search.limits)
+    outcome = allocate.allocate_next(conn, search.spec, line, search.run, search.kafka, search.limits)
     if isinstance(outcome, Begun | OffsetsRequest):
         return outcome
     search = replace(search, given_up=[])
@@ -249,7 +244,7 @@ def _requested_replay(conn: Connection, line: Line, search: Search) -> Begun | N
 
 def _requested_records(conn: Connection, line: Line, search: Search) -> Outcome | None:
     assert search.request is not None, "find_work has read it"
-    return allocate.load_for(conn, search.spec, line, search.run, search.plan_offsets, search.limits, search.request)
+    return allocate.load_for(conn, search.spec, line, search.run, search.kafka, search.limits, search.request)
 
 
 def _own_transaction(conn: Connection, line: Line, search: Search) -> Outcome | None:
@@ -397,14 +392,10 @@ def _take(
     # The records of a release are in the ledger.
     needs_kafka = row.releases is None and row.state in (State.OPEN, State.PREPARED)
     needs_kafka = needs_kafka and not (row.revision and offline.is_kept(conn, spec.name, row.txid))
-    if needs_kafka and (row.code_hash != spec.code_hash or decoders.is_outdated(spec, row)):
+    if needs_kafka and row.code_hash != spec.code_hash:
         if kafka is None or kafka.of_all is None or generations.known(conn, line) != kafka.known:
-            return replace(allocate.ask(conn, line), is_for_plan=False, is_for_decoder=row.code_hash == spec.code_hash)
+            return replace(allocate.ask(conn, line), is_for_plan=False)
         gone = ", ".join(map(str, voted_and_gone(conn, row, kafka.of_all)))
-        if row.code_hash == spec.code_hash:
-            if gone or (row.state == State.PREPARED and tombstones.overdue(conn, spec, row)):
-                why = f"{clause(why)}; {decoders.accept(conn, row, run)}"
-            return build_result(conn, spec, claims.take(conn, spec, row, run, afresh=afresh), how, why)
         problem = (
             f"{row} was started with code version {row.code_hash}, but this process has {spec.code_hash}, and Kafka "
             "no longer has"

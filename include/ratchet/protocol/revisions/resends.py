@@ -28,7 +28,7 @@ def needs_all_keys(
     commit, *earlier = conn.execute(query.order_by(t.revision.desc())).all()
     logged = exchanged.count_changed(conn, destination.pipeline, sink.table, (txid, revision))
     if commit.applied.get(changed_keys.COUNT) != logged:
-        # An earlier release made the commit, or its log is incomplete.
+        # The commit has no complete log of changed keys.
         return True
     previous = next((row for row in earlier if row.releases is None), None)
     if previous is None or commit.releases is not None:

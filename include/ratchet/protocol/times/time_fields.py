@@ -72,7 +72,7 @@ class TimeFields:
             earlier = {
                 row.code_hash: _field_of(declared, self._column)
                 for row in versions
-                if (declared := Commit(row.routes, {}, 0).source(source.title, source, source.connections))
+                if (declared := Commit(row.routes, {}).source(source.title, source, source.connections))
             }
             current = _field_of(source, self._column)
             aliases = _aliases(current, earlier.values())

@@ -1,1 +1,1 @@
-"""Code and decoder versions, and the work that earlier ones left behind."""
+"""The versions of a pipeline's code, with which its results are compared."""

@@ -8,9 +8,9 @@ sibling packages. An empty part matches any other, because a package can be inst
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import Any, cast
+from typing import cast
 
-from sqlalchemy import ColumnElement, Connection, Executable, and_, case, exists, func, select, true, update
+from sqlalchemy import ColumnElement, Connection, Executable, and_, exists, func, select, true, update
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.ledger.baseline import EVERY_TOPIC, Baseline, Commit, Routes
@@ -42,7 +42,7 @@ def same_code(conn: Connection, row: Transaction, other: Transaction | Pipeline)
     if row.code_hash != other.code_hash:
         return False
     if isinstance(other, Transaction):
-        parts: Sequence[str] = conn.execute(select(*map(_recorded, range(_PARTS))).where(is_row(other))).one()
+        parts = _parts(conn.scalar(select(transactions.c.imports_hash).where(is_row(other))))
     else:
         parts = _parts(imports_hash(other))
     return not any(parts) or (_MIXED not in parts and bool(conn.scalar(select(_has_imports(parts)).where(is_row(row)))))
@@ -62,12 +62,7 @@ def _has_imports(parts: Sequence[str]) -> ColumnElement[bool]:
 
 
 def _recorded(index: int) -> ColumnElement[str]:
-    """Return one part of a row's hash, or of the hash that `migrate` assumed for a release that did not record it."""
-    t, v = transactions.c, code_versions.c
-    assumed = select(v.imports_hash).where(v.pipeline == t.pipeline, v.code_hash == t.code_hash)
-    own = case((t.imports_hash.contains(_SEPARATOR), t.imports_hash)) if index else t.imports_hash
-    digest = func.coalesce(own, assumed.correlate(transactions).scalar_subquery(), "")
-    return func.split_part(digest, _SEPARATOR, index + 1)
+    return func.split_part(func.coalesce(transactions.c.imports_hash, ""), _SEPARATOR, index + 1)
 
 
 def record_attempt(conn: Connection, spec: Pipeline, row: Transaction, slice_number: int) -> None:
@@ -84,17 +79,6 @@ def record_attempt(conn: Connection, spec: Pipeline, row: Transaction, slice_num
     for index in changed:
         parts[index] = _MIXED if is_mixed else current[index]
     conn.execute(update(transactions).where(is_row(row)).values(imports_hash=_SEPARATOR.join(parts)))
-
-
-def record_migration(conn: Connection, spec: Pipeline) -> None:
-    """Store the deployed formats and files for the transactions of earlier releases, which recorded fewer or none."""
-    v, code_hash = code_versions.c, spec.code_hash
-    record(conn, spec, code_hash)
-    version = v.pipeline == spec.name, v.code_hash == code_hash
-    stored = _parts(conn.scalar(select(v.imports_hash).where(*version)))
-    parts = [old or new for old, new in zip(stored, _parts(imports_hash(spec)), strict=True)]
-    if parts != stored:
-        conn.execute(update(code_versions).where(*version).values(imports_hash=_SEPARATOR.join(parts)))
 
 
 def record(conn: Connection, spec: Pipeline, code_hash: str) -> None:
@@ -140,21 +124,18 @@ def baseline(conn: Connection, spec: Pipeline, txid: int, slice_number: int) -> 
         return None
     known = load(conn, spec.name, {*replaced, *(row.code_hash for row in rows)})
     visible, earlier = (
-        tuple(Commit(known.get(row.code_hash), _columns(conn, spec, row), row.decoder_version) for row in some)
+        tuple(Commit(known.get(row.code_hash), _columns(conn, spec, row)) for row in some)
         for some in (rows, replaced.values())
     )
-    drift, votes = _vote(conn, spec.name, txid, rows[0].epoch, slice_number).first() or (None, None)
-    writers = {sink: vote.get("writers", ()) for sink, vote in cast("dict[str, Any]", votes or {}).items()}
-    return Baseline(
-        visible, tuple(drift or ()), writers, bool(record_erasures.outdated(conn, spec.name, txid, txid)), earlier
-    )
+    drift = _drift(conn, spec.name, txid, rows[0].epoch, slice_number).scalar()
+    return Baseline(visible, tuple(drift or ()), bool(record_erasures.outdated(conn, spec.name, txid, txid)), earlier)
 
 
 @Prebuilt
-def _vote(pipeline: Param, txid: Param, epoch: Param, slice_number: Param) -> Executable:
+def _drift(pipeline: Param, txid: Param, epoch: Param, slice_number: Param) -> Executable:
     s = slices.c
     same_slice = s.pipeline == pipeline, s.txid == txid, s.epoch == epoch, s.slice == slice_number
-    return select(s.drift, s.sinks).where(*same_slice)
+    return select(s.drift).where(*same_slice)
 
 
 @Prebuilt

@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import ProgrammingError
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger import steps
+from ratchet.ledger import migrations, steps
 from ratchet.ledger.work import clause
 from ratchet.sinks import catalog
 from ratchet.sinks.lookup import all_sinks_of
@@ -48,6 +48,8 @@ def _empty_query(table: sa.Table) -> sa.Select[Any]:
 
 def find_mismatch(conn: Connection, spec: Pipeline) -> str | None:
     """Describe the first missing or unregistered object, changed merge rule or wrong column type, or return None."""
+    if migrations.is_pending(conn, spec.name):
+        return "the upgrade of this pipeline is not complete"
     rules, sinks = merge_rules.of_pipeline(conn, spec), all_sinks_of(spec)
     for sink in [sink for sink in sinks if sink.destinations]:
         unknown = unknown_destinations(conn, spec.name, sink)

@@ -10,10 +10,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.errors import IncompleteRead, SettingsError
-from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row, needs_whole_key
+from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row
 from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import PER_TOPIC, Topics
-from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, ExemptKeyFields, OffsetRange, SinkOffsets, SliceWork, divided
+from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, SinkOffsets, SliceWork, divided
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.writer import Writer
@@ -30,11 +30,11 @@ from ratchet.spark.execution.late import reject_late
 from ratchet.spark.execution.routing import reject_unrouted, split_by_topic
 from ratchet.spark.execution.tally import Tally
 from ratchet.spark.losses.comparison import Comparison
-from ratchet.spark.losses.stored import DeadLetters
+from ratchet.spark.losses.dead_letters import DeadLetters
 from ratchet.spark.servers import Servers
 from ratchet.spark.truncated_keys import TruncatedKeys
 from ratchet.spec.event_time import EventColumn
-from ratchet.spec.key_rule import may_merge_times
+from ratchet.spec.key_rule import may_merge_times, needs_whole_key
 from ratchet.spec.periods import Periods
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
@@ -60,7 +60,6 @@ class Intake:
     was_committed: bool = False
     repeat_value: bool = True
     whole_key: bool = False
-    exempt_key_fields: ExemptKeyFields = field(default_factory=dict)
     cutoff: Cutoff | None = None
     routes: Mapping[str, Intake] | None = None
     """The decoding settings of each route, by topic."""
@@ -115,7 +114,6 @@ class Intake:
             self,
             was_committed=work.was_committed,
             cutoff=work.cutoff,
-            exempt_key_fields=work.exempt_key_fields,
             replay=work if work.baseline else None,
             kept=work.kept and KeptSource(work.ledger_url, work.kept, work.ranges),
             keeps=work.keeps,
@@ -226,7 +224,7 @@ class Intake:
             keys = TruncatedKeys(
                 intake.topic, intake.sinks, intake._lenient_envelope, has_transform=intake.has_transform
             )
-            return intake._envelope(), intake._comparison(dead_letters) if dead_letters else None, keys
+            return intake.envelope(), intake._comparison(dead_letters) if dead_letters else None, keys
 
         first_offsets = self._first_offsets()
         for batch in batches:
@@ -240,7 +238,6 @@ class Intake:
                 for piece in envelope.open_in_pieces(records):
                     if comparison:
                         tally.lost(comparison.losses(records, piece))
-                        tally.warn(comparison.warnings)
                     if piece.cut:
                         tally.warn(keys.warnings(records))
                     yield piece
@@ -256,7 +253,7 @@ class Intake:
 
     def _comparison(self, dead_letters: DeadLetters) -> Comparison:
         def envelope(topic: Topic) -> Envelope:
-            return replace(self, topic=topic, private=False, repeat_value=False, sinks=())._envelope()
+            return replace(self, topic=topic, private=False, repeat_value=False, sinks=()).envelope()
 
         assert self.replay is not None, "only a revision is compared"
         unused = self.deletions.unused if self.deletions else ()
@@ -277,12 +274,11 @@ class Intake:
             topic, endpoints=self.servers.endpoints, topics_of=self._topic_names, was_committed=True, repeat_value=False
         )
 
-    def _envelope(self) -> Envelope:
+    def envelope(self) -> Envelope:
         return Envelope(
             self.topic,
             key_required=self.key_required,
             whole_key=self.whole_key,
-            exempt_key_fields=self.exempt_key_fields,
             private=self.private,
             endpoints=self.servers.endpoints,
             topics_of=self._topic_names,

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
 from functools import cache
 
 import pyarrow as pa
@@ -18,22 +17,15 @@ from ratchet.ledger.baseline import Commit
 from ratchet.ledger.work import SliceWork
 from ratchet.sinks.port import Sink
 from ratchet.spark.execution.late import reject_late
-from ratchet.spark.losses import declarations, rejections, report
+from ratchet.spark.losses import rejections, report
 from ratchet.spark.losses.changes import Changes
+from ratchet.spark.losses.dead_letters import DeadLetters
 from ratchet.spark.losses.positions import Position, positions_of, rows_at
 from ratchet.spark.losses.recovered import RecoveredRecords
 from ratchet.spark.losses.report import Cause, Loss
-from ratchet.spark.losses.stored import DeadLetters, StoredSink
-from ratchet.spark.losses.unrecorded import StoredComparison
 from ratchet.spark.losses.usage import Usage
 from ratchet.spec.source import Topic
 from ratchet.values.withheld import WITHHELD
-
-
-@dataclass(frozen=True)
-class _Earlier:
-    changes: Changes
-    is_recorded: bool
 
 
 class Comparison:
@@ -61,54 +53,39 @@ class Comparison:
         baseline = work.baseline
         assert baseline is not None, "only a revision is compared"
         self._work, self._topic, self._dead_letters = work, topic, dead_letters
-        self._is_corrected = any(commit.decoder_version < topic.corrected_in for commit in baseline.commits)
-        names, stored = [sink.name for sink in sinks], [StoredSink(work, sink) for sink in sinks]
-        self._refilled = {name for sink in stored for name in sink.inputs}
-        added = {column.name for sink in sinks for column in sink.needed} - self._refilled
-        usage = Usage(declarations.stored_names(baseline.commits, names), self._refilled, added, has_transform)
+        usage = Usage.of(baseline.commits, sinks, has_transform=has_transform)
 
-        def earlier_of(commit: Commit) -> _Earlier:
-            recorded = commit.source(topic.title, topic, connections)
-            source = recorded or declarations.inferred(commit, topic, names)
-            mapping = FormatMapping(
-                source, topic, commit.renames(names) if recorded else {}, has_transform=has_transform
-            )
-            return _Earlier(Changes(mapping, usage, unused), recorded is not None)
+        def changes_since(commit: Commit) -> Changes | None:
+            if (source := commit.source(topic.title, topic, connections)) is None:
+                return None
+            renames = commit.renames([sink.name for sink in sinks])
+            return Changes(FormatMapping(source, topic, renames, has_transform=has_transform), usage, unused)
 
-        self._earlier = [*map(earlier_of, baseline.commits)]
+        visible, replaced = (
+            [changes_since(commit) for commit in commits if commit.had_route(topic)]
+            for commits in (baseline.commits, baseline.replaced)
+        )
+        self._is_visible_unknown, self._is_any_unknown = None in visible, None in (*visible, *replaced)
+        self._earlier = [*filter(None, visible)]
         self._recovered = [
-            RecoveredRecords(each.changes, dead_letters, lenient_envelope)
-            for each in (*self._earlier, *map(earlier_of, baseline.replaced))
+            RecoveredRecords(each, dead_letters, lenient_envelope) for each in filter(None, (*visible, *replaced))
         ]
-        self._earlier_envelope = cache(lambda index: envelope(self._earlier[index].changes.mapping.earlier))
+        self._earlier_envelope = cache(lambda index: envelope(self._earlier[index].mapping.earlier))
         self._current_envelope = cache(lambda: envelope(topic))
-        self._stored: StoredComparison | None = None
-        if not all(earlier.is_recorded for earlier in self._earlier):
-            self._stored = StoredComparison(
-                baseline,
-                topic,
-                stored,
-                usage,
-                unused,
-                envelope,
-                dead_letters,
-                self._example,
-                is_corrected=self._is_corrected,
-            )
-
-    @property
-    def warnings(self) -> Collection[str]:
-        """The possible losses in the batches so far, which nothing in the ledger confirms or refutes."""
-        return self._stored.warnings if self._stored else ()
 
     def losses(self, records: pa.RecordBatch, opened: Opened) -> list[Loss]:
         """Compare `opened`, the result of some or all of the records."""
-        losses: list[Loss] = []
-        if self._work.releases is None:
-            losses += self._of_loaded(records, opened)
-            if self._stored and not any(loss.records for loss in losses):
-                losses += self._stored.losses(records, opened)
-        return losses + self._of_dead_letters(records, reject_late(opened, self._work.cutoff))
+        is_replay, in_time = self._work.releases is None, reject_late(opened, self._work.cutoff)
+        if is_replay and self._is_visible_unknown:
+            return self._unchecked(opened.rows, opened.dead, opened.empty)
+        losses = self._of_loaded(records, opened) if is_replay and self._earlier else []
+        if self._is_any_unknown:
+            losses += self._unchecked(self._dead_letters.select(in_time.rows))
+        return losses + self._of_dead_letters(records, in_time)
+
+    def _unchecked(self, *batches: pa.RecordBatch) -> list[Loss]:
+        """Report records that cannot be compared, because an earlier format is unknown."""
+        return self._grouped({at: report.UNKNOWN for batch in batches for at in positions_of(batch)}, {})
 
     def _of_dead_letters(self, records: pa.RecordBatch, opened: Opened) -> list[Loss]:
         results = [each.compare(records, opened) for each in self._recovered]
@@ -117,19 +94,19 @@ class Comparison:
 
     def _of_loaded(self, records: pa.RecordBatch, opened: Opened) -> list[Loss]:
         errors = {at: error for at, error in _errors(opened).items() if at not in self._dead_letters}
-        links = [earlier.changes.at_risk(opened) for earlier in self._earlier]
+        links = [earlier.at_risk(opened) for earlier in self._earlier]
         if not (errors or any(links)):
             return []
-        causes, signs, loaded_by = dict[Position, Cause](), list[Loss](), dict[Position, _Earlier]()
+        causes, signs, loaded_by = dict[Position, Cause](), list[Loss](), dict[Position, Changes]()
         if errors:
             errors |= _errors(self._current_envelope().open(rows_at(records, errors)))
         for index, earlier in enumerate(self._earlier):
             before = self._earlier_envelope(index).open(records)
-            causes |= earlier.changes.causes(links[index], before.rows, opened.rows)
-            signs += earlier.changes.signs_of_intent(links[index], before.rows, opened.rows)
+            causes |= earlier.causes(links[index], before.rows, opened.rows)
+            signs += earlier.signs_of_intent(links[index], before.rows, opened.rows)
             rejected = rows_at(before.rows, errors)
             loaded_by |= dict.fromkeys(positions_of(rejected), earlier)
-            for link in earlier.changes.moved:
+            for link in earlier.moved:
                 had_value = positions_of(rejected.filter(pa.array(link.old.counts(rejected) > 0)))
                 if renamed := [
                     at for at in had_value if rejections.required_column(errors[at]) == link.new.column.name
@@ -139,16 +116,10 @@ class Comparison:
             if not (records := rows_at(records, set(positions_of(before.dead)))).num_rows:
                 break
         for at in errors.keys() - causes.keys():
-            if cause := self._rejection(errors[at], loaded_by.get(at)):
+            # If no earlier format accepts the record today, the decoder itself has become stricter.
+            if cause := rejections.cause_of(errors[at], loaded_by.get(at, self._earlier[0]).mapping):
                 causes[at] = cause
         return self._grouped({at: causes[at] for at in causes if at not in self._dead_letters}, errors) + signs
-
-    def _rejection(self, error: str, earlier: _Earlier | None) -> Cause | None:
-        """Classify a new rejection. `earlier` is the declaration that accepts the record today."""
-        if earlier is None and self._is_corrected:
-            return None
-        earlier = earlier or min(self._earlier, key=lambda each: each.is_recorded)
-        return rejections.cause_of(error, earlier.changes.mapping, None if earlier.is_recorded else self._refilled)
 
     def _grouped(self, causes: Mapping[Position, Cause], errors: Mapping[Position, str]) -> list[Loss]:
         grouped: defaultdict[Cause, list[Position]] = defaultdict(list)

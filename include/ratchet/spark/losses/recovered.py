@@ -14,9 +14,9 @@ from ratchet.formats.envelope import Envelope, Opened
 from ratchet.formats.mapping import FormatMapping, Link
 from ratchet.formats.projection import project
 from ratchet.spark.losses.changes import Changes
+from ratchet.spark.losses.dead_letters import DeadLetters
 from ratchet.spark.losses.positions import Position, positions_of, rows_at
 from ratchet.spark.losses.report import Cause, Loss
-from ratchet.spark.losses.stored import DeadLetters
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.source import Topic
 from ratchet.spec.types import Decimal, is_scalar

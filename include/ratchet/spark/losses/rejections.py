@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
 
 from ratchet.formats.envelope import NO_KEY
 from ratchet.formats.fields import Field
@@ -18,18 +17,14 @@ def required_column(error: str) -> str | None:
     return match[1] if (match := _NOT_NULL.fullmatch(error)) else None
 
 
-def cause_of(error: str, mapping: FormatMapping, known: Collection[str] | None) -> report.Cause | None:
-    """Return None if the error comes from a new limit, or from a new `not null` on a field that was read before.
-
-    Args:
-        known: If the earlier declaration is only inferred, the columns that it certainly had.
-    """
+def cause_of(error: str, mapping: FormatMapping) -> report.Cause | None:
+    """Return None if the error comes from a new limit, or from a new `not null` on a field that was read before."""
     if error.endswith("unwrap_limit"):
         return None
     name, fields = _missing(error, mapping)
     if not fields:
         return report.REJECTED
-    if not any(mapping.was_read(field) and (known is None or field.column.name in known) for field in fields):
+    if not any(map(mapping.was_read, fields)):
         return report.newly_required(name)
     column = fields[0].column
     earlier = {(each.name, each.type, each.nullable) for each in mapping.earlier.columns}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
@@ -14,38 +13,26 @@ from ratchet.ledger.times.cutoff import LATE
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.spec.quoting import python_fragment, shell_word
 from ratchet.spec.source import DeclaredFormat
-from ratchet.values.drift import Drift, rename_advice
+from ratchet.values.drift import Drift
 
 Cause = tuple[str, str]
 """A problem and its remedy."""
 REJECTED = "the decoder rejects what it loaded before", "Declare a format that also reads the older records"
+UNKNOWN = "the format that loaded it is unknown", ""
+"""The ledger did not record the format, or the spec no longer has its class or its registry's connection."""
 _LISTED = 3
 
 
 @dataclass(frozen=True)
 class Loss:
-    """A problem in some records. Other batches of the slice can show that a suspected one is harmless."""
+    """A problem in some records."""
 
     problem: str
     remedy: str
     records: int = 0
     example: str = ""
-    is_refuted: bool = False
-    total: float = 0
-    stored_totals: Sequence[float] = ()
-    """The slice's committed sums. The field is read as before if its `total` over all batches is one of them."""
     has_both_fields: bool = False
     """Whether the earlier and the current field both occur, so that the change is probably intended."""
-
-    @property
-    def stops_replay(self) -> bool:
-        is_same = any(math.isclose(self.total, each, rel_tol=1e-12) for each in self.stored_totals)
-        return self.records > 0 and not (self.is_refuted or is_same)
-
-    @property
-    def is_part_of_total(self) -> bool:
-        """Whether `total` is a committed sum without some records. A wrong scale would differ by a factor of ten."""
-        return any(0.11 < self.total / each < 1.0 for each in self.stored_totals if each)
 
 
 def newly_required(name: str) -> Cause:
@@ -68,15 +55,6 @@ def absent(old: Field, new: Field, *, is_rejected: bool = False) -> Cause:
     if old.members != new.members or len(names) == 1 or not _is_valid(new, declaration):
         return problem, REJECTED[1]
     return problem, f"If the field was renamed, declare the column as `{python_fragment(declaration)}`"
-
-
-def possible_rename(topic: str, field: Field) -> str:
-    """Describe a suspicion without the undeclared field's name, which can be private."""
-    return (
-        f"Column {field.name} of topic {topic} is null in replayed records that have an undeclared field of a similar "
-        "type, and the ledger does not show whether the earlier code read that field. "
-        f"{rename_advice(str(field.column.source))}. Then repeat the replay."
-    )
 
 
 def _is_valid(field: Field, declaration: str) -> bool:
@@ -102,14 +80,6 @@ def rescaled(old: Field, new: Field) -> Cause:
     )
 
 
-def unconfirmed(field: Field) -> Cause:
-    return (
-        f"column {field.name} has no schema and is read at scale {field.scale}, which neither the ledger nor the "
-        "stored values confirm",
-        "If the code that loaded it used the same scale, nothing is lost",
-    )
-
-
 def combine_losses(losses: Iterable[Loss]) -> tuple[Loss, ...]:
     """Add up the records of each problem, and keep its first example."""
     totals: dict[str, Loss] = {}
@@ -119,9 +89,6 @@ def combine_losses(losses: Iterable[Loss]) -> tuple[Loss, ...]:
             known,
             records=known.records + loss.records,
             example=known.example or loss.example,
-            is_refuted=known.is_refuted or loss.is_refuted,
-            total=known.total + loss.total,
-            stored_totals=known.stored_totals or loss.stored_totals,
             has_both_fields=known.has_both_fields or loss.has_both_fields,
         )
     return tuple(totals.values())
@@ -137,11 +104,11 @@ def confirmed(work: SliceWork, losses: Sequence[Loss], drift: Sequence[Drift]) -
     """Return the losses that stand once the whole slice is read."""
     if work.baseline is None:
         return []
-    losses = [each for each in losses if each.stops_replay]
-    if work.baseline.has_erased_records or work.releases is not None:
-        # The committed drift and sums describe other records than this slice has read.
-        return [each for each in losses if not each.is_part_of_total]
-    return losses or list(_vanished(work.baseline, drift))
+    losses = [each for each in losses if each.records]
+    # The committed drift describes other records than a release or a replay after an erasure reads.
+    if losses or work.baseline.has_erased_records or work.releases is not None:
+        return losses
+    return list(_vanished(work.baseline, drift))
 
 
 def describe(work: SliceWork, losses: Sequence[Loss]) -> str:
@@ -157,6 +124,12 @@ def describe(work: SliceWork, losses: Sequence[Loss]) -> str:
         action, effect = "releasing the dead letters of", "load them"
         command = f"release {pipeline} --from {txid} --to {txid}{selection}"
     accept = f"run `ratchet {command} --accept-loss --reason …`, first with --dry-run"
+    if any(each.problem == UNKNOWN[0] for each in losses):
+        return (
+            f"{pipeline}: {action} transaction {txid} could lose data: {UNKNOWN[0]}, so the values cannot be compared. "
+            f"To {effect} anyway, {accept}. `ratchet replay {pipeline} --stale --accept-loss --reason …` does this "
+            "once for all results of older code"
+        )
     if all(each.has_both_fields for each in losses):
         advice = f"Both fields occur in the records. If the change is intended, {accept}. {remedies}"
     else:

@@ -75,8 +75,10 @@ def test_filters_find_the_old_rows(upgraded, by):
     assert {description.split()[0] for description in wrong} == {"flag", "x", "s", "surname", "ts"}
     if by == "commit":
         pipeline.run(inserted)
-    else:
-        repair(pipeline.ledger, pipeline.spec, pipeline.opens)
+        # Only a repair copies the files whose bounds have escaped characters.
+        wrong = pipeline.wrong_results(read_with_arrow, FILTERS)
+        assert {description.split()[0] for description in wrong} == {"surname"}
+    repair(pipeline.ledger, pipeline.spec, pipeline.opens)
     assert_correct(pipeline)
 
 

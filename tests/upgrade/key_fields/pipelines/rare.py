@@ -1,3 +1,3 @@
 from ..specs import spec_of
 
-PIPELINE = spec_of("fresh")
+PIPELINE = spec_of("rare")

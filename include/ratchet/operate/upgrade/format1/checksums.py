@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection
 from sqlalchemy import Connection, text
 
 from ratchet.ledger.work import counted
-from ratchet.operate.format1.replacement import execute, names
+from ratchet.operate.upgrade.format1.replacement import execute, names
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import POSITION

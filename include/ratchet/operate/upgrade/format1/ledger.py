@@ -12,9 +12,17 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_in, is_unfinished, move
-from ratchet.operate.format1 import checksums
-from ratchet.operate.format1.replacement import OLD_SCHEMA, Replacement, execute, grant, grantees, names, refusing
 from ratchet.operate.roles import APPEND_ONLY, RIGHTS
+from ratchet.operate.upgrade.format1 import checksums
+from ratchet.operate.upgrade.format1.replacement import (
+    OLD_SCHEMA,
+    Replacement,
+    execute,
+    grant,
+    grantees,
+    names,
+    refusing,
+)
 from ratchet.sinks import catalog
 
 _COPY: dict[str, LiteralString] = {

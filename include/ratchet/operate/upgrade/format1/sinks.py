@@ -16,9 +16,9 @@ from ratchet.errors import NotMigrated
 from ratchet.ledger.database.replication import set_missing_identities
 from ratchet.ledger.schema import pipelines, targets
 from ratchet.ledger.work import counted
-from ratchet.operate.format1 import checksums
-from ratchet.operate.format1.ledger import pipeline_roles
-from ratchet.operate.format1.replacement import OLD_SCHEMA, Replacement, execute, names
+from ratchet.operate.upgrade.format1 import checksums
+from ratchet.operate.upgrade.format1.ledger import pipeline_roles
+from ratchet.operate.upgrade.format1.replacement import OLD_SCHEMA, Replacement, execute, names
 from ratchet.sinks import catalog, delta, tables
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.keyed import Keyed
@@ -44,12 +44,6 @@ def is_pending(conn: Connection, pipeline: str, sink: Sink) -> bool:
     is_available = or_(targets.c.pipeline == pipeline, ~exists().where(pipelines.c.pipeline == targets.c.pipeline))
     query = select(targets).where(targets.c.schema == schema, targets.c.name == name, _IS_PENDING, is_available)
     return conn.execute(query).first() is not None
-
-
-def check_converted(conn: Connection, pipeline: str, sink: Sink) -> None:
-    """Raise NotMigrated if the sink's tables are still in format 1."""
-    if is_pending(conn, pipeline, sink):
-        raise NotMigrated(f"{pipeline}: sink {sink.name!r} is still in format 1. Run `ratchet migrate {pipeline}`")
 
 
 def convert(conn: Connection, pipeline: str, sink: Sink, say: Callable[[str], None]) -> Made:

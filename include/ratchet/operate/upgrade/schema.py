@@ -1,0 +1,74 @@
+"""Applies the ledger's pending revisions, and gives new tables the owner and roles of the others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+from alembic import command
+from alembic.config import Config
+from sqlalchemy import Connection, select, text, update
+
+from ratchet.ledger import migrations
+from ratchet.ledger.database.replication import set_missing_identities
+from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
+from ratchet.ledger.schema import SCHEMA, metadata, prunes
+from ratchet.operate.deletion.prune import border_after
+from ratchet.operate.roles import APPEND_ONLY, HIDDEN_FROM_READERS, RIGHTS, check_owner
+from ratchet.operate.upgrade.format1 import ledger as format1
+from ratchet.operate.upgrade.format1.replacement import execute, grant, grantees
+
+
+def upgrade_schema(conn: Connection, before: str | None, who: str, say: Callable[[str], None]) -> None:
+    """Apply the revisions after `before`, in the caller's database transaction."""
+    config = Config()
+    config.set_main_option("script_location", str(Path(migrations.__file__).parent).replace("%", "%%"))
+    config.attributes["connection"] = conn
+    if before is None:
+        command.upgrade(config, HEAD)
+        return
+    check_owner(conn, "can upgrade its schema")
+    # Waits for the transactions that have passed migrations.GUARD. Later ones wait here, and see the new revision.
+    conn.execute(text("lock table ratchet.alembic_version"))
+    if before == FORMAT_1:
+        format1.convert(conn, partial(command.upgrade, config, BASELINE), say)
+    pending = REVISIONS[REVISIONS.index(BASELINE if before == FORMAT_1 else before) + 1 :]
+    with _inheriting_privileges(conn):
+        for number, revision in enumerate(pending, 1):
+            say(f"ledger: applying revision {revision} ({number} of {len(pending)})")
+            set_missing_identities(conn)
+            command.upgrade(config, revision)
+    if before == FORMAT_1:
+        format1.abort_unfinished(conn, who, say)
+    _correct_prune_borders(conn)
+
+
+def _correct_prune_borders(conn: Connection) -> None:
+    """Earlier releases could choose a border at which a prune never finishes."""
+    for row in conn.execute(select(prunes).where(prunes.c.finished_at.is_(None))).all():
+        conn.execute(
+            update(prunes).where(prunes.c.id == row.id).values(border_after(conn, row.pipeline, row.last_txid))
+        )
+
+
+@contextmanager
+def _inheriting_privileges(conn: Connection) -> Generator[None]:
+    """Grant access to the tables that the block creates, so that an upgrade needs no role options.
+
+    A role counts as a reader only if it could read the whole ledger before.
+    """
+    before = _owners(conn)
+    yield
+    selecting = [grantees(conn, (SCHEMA, name), "SELECT") for name in before.keys() - HIDDEN_FROM_READERS]
+    for name in _owners(conn).keys() - before.keys():
+        execute(conn, "alter table {} owner to {}", (SCHEMA, name), (before["pipelines"],))
+        grant(conn, (SCHEMA, name), RIGHTS.get(name, APPEND_ONLY), format1.pipeline_roles(conn))
+        if name not in HIDDEN_FROM_READERS:
+            grant(conn, (SCHEMA, name), ("SELECT",), selecting[0].intersection(*selecting))
+
+
+def _owners(conn: Connection) -> dict[str, str]:
+    rows = execute(conn, "select tablename, tableowner from pg_tables where schemaname = {}", SCHEMA)
+    return {name: owner for name, owner in rows if f"{SCHEMA}.{name}" in metadata.tables}

@@ -1,0 +1,3 @@
+from ..specs import spec_of
+
+PIPELINE = spec_of("cased")

@@ -1,3 +1,0 @@
-from ..specs import spec_of
-
-PIPELINE = spec_of("stopped")
