@@ -16,12 +16,14 @@ from ratchet.protocol.delivery.deliver import Open
 from ratchet.protocol.times import event_times
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.writer import Into, Writer, vote_for
+from ratchet.spark.execution.intake import Intake
 from ratchet.spark.execution.tally import Tally
+from ratchet.spark.losses import report
+from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import DEAD_LETTERS
-from ratchet.testing.losses import check_losses
 from ratchet.testing.records import Record, batch_of
-from ratchet.testing.run import outputs_of
 from ratchet.values.endpoint import Endpoint
+from tests.ledger.outputs import outputs_of
 from tests.ledger.staging import records_of
 from tests.proof.timestamps import midnight, time_range, timestamp
 
@@ -73,8 +75,15 @@ def job_outputs(
         assert lost or unread, f"a replay that loses nothing was stopped: {error}"
         raise
     assert not lost, f"the replay of transaction {txid} loses the notes of {lost}"
-    outputs = outputs_of(spec, messages, work.txn_time, None, endpoints, None, work, tally)
+    outputs = outputs_of(spec, messages, work, endpoints, tally)
     return {name: _with_metadata(table, positions, rows) for name, table in outputs.items()}
+
+
+def check_losses(spec: Pipeline, work: SliceWork, records: pa.RecordBatch, endpoints: dict[str, Endpoint]) -> None:
+    """Raise ReplayLoss if a Spark job would. The records have their real partitions and offsets."""
+    if work.baseline:
+        tally = Intake.of(spec, work.topics, Servers({}, endpoints), None).for_work(work).tally(iter([records]))
+        report.check(work, tally.losses, tally.drift)
 
 
 def check_retained(work: SliceWork, oracle: Oracle, positions: list[Position]) -> None:

@@ -20,7 +20,7 @@ from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.writer import Into, Writer, vote_for
 from ratchet.source.offsets import TopicOffsets
 from ratchet.testing import Record
-from ratchet.testing.run import outputs_of
+from tests.ledger.outputs import outputs_of
 from tests.ledger.staging import records_of
 from tests.proof.timestamps import time_range
 
@@ -107,7 +107,7 @@ def _run_job(operator: RoutedOperator, ledger: Ledger, spec: Pipeline, work: Sli
         with Writer(
             Into(ledger.url, work.token, work.ranges, work.relations, work.source), Tag(1, 0), [sink]
         ) as writer:
-            if rows := outputs_of(spec, records, work.txn_time, None, {}, offsets, work).get(sink.name):
+            if rows := outputs_of(spec, records, work, offsets=offsets).get(sink.name):
                 writer.write(sink, rows)
             written = [each for each in writer.finish().values() if each.rows]
             vote = replace(vote, sinks={**vote.sinks, sink.name: vote_for(written)})

@@ -14,8 +14,9 @@ from ratchet.ledger.work import OffsetRange, SliceWork
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.types import POSITION
 from ratchet.spark import slice as slices
-from ratchet.spark.execution import worker_lane
 from ratchet.spark.execution.intake import Intake, parts_of, spark_source_reason
+from ratchet.spark.execution.record_path import RecordPath
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.output_checks import check_outputs
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline
@@ -62,27 +63,21 @@ def preview(spec: Pipeline, work: SliceWork, servers: Servers, spark: SparkSessi
 
 
 def _run_locally(spec: Pipeline, work: SliceWork, servers: Servers) -> dict[str, pa.Table]:
-    """Run the tasks of the worker path sequentially, without Spark."""
+    """Process the slice as one task, without Spark."""
     reason = spark_reason(spec) or spark_source_reason(spec.source, servers.kafka)
     if reason:
         raise SettingsError(f"{spec.name}: this requires Spark because {reason}. Set RATCHET_SPARK=sc://HOST:15002")
     parts = parts_of(work.ranges)
-    intake = Intake.of(spec, work.topics, servers, parts).for_work(work)
-    numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
-    tables: dict[str, pa.Table] = {}
-    for sink in sinks_of(spec):
-        batches = list(worker_lane.SinkRowsTask(spec, intake, work, sink.name)(iter([numbers])))
-        if batches:
-            tables[sink.name] = pa.Table.from_batches(batches)
-    return tables
+    path = RecordPath.of(spec, Intake.of(spec, work.topics, servers, parts).for_work(work), work)
+    with kept_out(spec.private):
+        return path.tables(pa.record_batch({"part": range(len(parts))}), Tally())
 
 
 def _rows(table: pa.Table | None, *, private: bool) -> tuple[dict[str, Any], ...]:
-    """Return a sink's first rows in offset order, with values redacted for a private pipeline."""
+    """Return a sink's first rows, with values redacted for a private pipeline."""
     if table is None:
         return ()
-    order = [(name, "ascending") for name in _POSITION_NAMES if name in table.column_names]
-    rows = table.sort_by(order).slice(0, MAX_ROWS).to_pylist()
+    rows = table.slice(0, MAX_ROWS).to_pylist()
     if private:
         rows = [{c: v if c in _POSITION_NAMES or v is None else WITHHELD for c, v in row.items()} for row in rows]
     return tuple(rows)

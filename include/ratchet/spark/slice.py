@@ -21,10 +21,8 @@ from ratchet.ledger.topics import titled
 from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote, counted
 from ratchet.logs import get_logger, progress_step
 from ratchet.protocol import direct
-from ratchet.protocol.mirrors import with_sightings
 from ratchet.protocol.planning.sizing import MEASURE_FROM
 from ratchet.protocol.revisions.eligibility import retention_advice
-from ratchet.protocol.times import event_times
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.staging import Staging
@@ -38,9 +36,11 @@ from ratchet.spark.cores import cores_of
 from ratchet.spark.execution import frame_lane, worker_lane
 from ratchet.spark.execution.decode import decode, valid_rows
 from ratchet.spark.execution.intake import Intake, parts_of, spark_source_reason
+from ratchet.spark.execution.record_path import RecordPath
 from ratchet.spark.execution.screening import screened
 from ratchet.spark.execution.statements import sql_errors
 from ratchet.spark.execution.tally import Tally
+from ratchet.spark.execution.vote import vote_of
 from ratchet.spark.failure import explained
 from ratchet.spark.losses import report
 from ratchet.spark.losses.preview import tally_of
@@ -55,7 +55,6 @@ from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.subscription import Subscription
 from ratchet.transforms.kinds import Kind, kind_of
 from ratchet.transforms.lookups import provided
-from ratchet.transforms.screen import Screen
 from ratchet.values.endpoint import Endpoint
 
 NOTHING = SinkVote((), 0, 0)
@@ -118,26 +117,13 @@ def run_slice(
             # Step 4
             kept_tombstones = _check_topic(spec, work, client)
     report.check(work, tally.losses, tally.drift)
-    return Vote(
-        records=sum(tally.records.values()),
-        ranges=work.ranges,
+    return replace(
+        vote_of(spec, work, votes, tally, _application_id(spark)),
         absent=_absent(spec, tally),
-        cut=tally.cut,
-        sinks=votes,
-        dead_letters=votes[DEAD_LETTERS].rows,
         reached=reached,
-        code_hash=spec.code_hash,
-        application_id=_application_id(spark),
         seconds=clock.seconds,
         kept_tombstones=kept_tombstones,
         cores=cores,
-        earliest=tally.earliest,
-        latest=tally.latest,
-        event_times=event_times.vote_of(spec.event_column, tally.event_spans, spec.close, tally.period_spans),
-        drift=tally.stored_drift,
-        sightings=tally.stored_sightings if with_sightings(spec) else (),
-        kept=tally.kept if work.keeps else None,
-        schemas=tally.schemas,
         warnings=(*tally.warnings, *warnings),
     )
 
@@ -238,8 +224,6 @@ def _check_losses(spark: SparkSession, spec: Pipeline, work: SliceWork, servers:
         renewed = replace(work, ledger_url=iam.renewed(work.ledger_url))
         tally = tally_of(spec, *_intake(spark, spec, renewed, servers, iam.renewed(ledger_url)))
         report.check(work, tally.losses, tally.drift)
-        for message in tally.warnings:
-            get_logger().warning(f"{_where(spec, work)}: {message}")
 
 
 def _kafka(
@@ -277,11 +261,11 @@ def _run(
 ) -> tuple[dict[str, SinkVote], Tally, tuple[str, ...]]:
     """The slice through the lane of its transform."""
     intake, given = _intake(spark, spec, work, servers, into.ledger_url)
-    screen = Screen(spec, work.limits, work.topics, work.ledger_url)
+    path = RecordPath.of(spec, intake, work)
     if kind_of(spec).only_spark:
-        return frame_lane.run(given, spec, intake, work, into, screen, clock.step)
+        return frame_lane.run(given, spec, intake, work, into, path.screen, clock.step)
     with clock.step("work"):
-        task = worker_lane.WriteTask(spec, spec.job_hash, intake, into, work.txn_time, screen)
+        task = worker_lane.WriteTask(path, spec.job_hash, into)
         return *worker_lane.run(given, task), ()
 
 
@@ -291,16 +275,16 @@ def _given(
     """What each sink is given of a slice, dead letters among them."""
     ledger_url, work = iam.renewed(ledger_url), replace(work, ledger_url=iam.renewed(work.ledger_url))
     intake, given = _intake(spark, spec, work, servers, ledger_url)
+    path = RecordPath.of(spec, intake, work)
     if not kind_of(spec).only_spark:
         return {
-            sink.name: worker_lane.rows_of(given, worker_lane.SinkRowsTask(spec, intake, work, sink.name))
-            for sink in sinks_of(spec)
+            sink.name: worker_lane.rows_of(given, worker_lane.SinkRowsTask(path, sink.name)) for sink in sinks_of(spec)
         }
     decoded = decode(given, intake, spec)
     result = frame_lane.apply_transform(spec, work.txn_time, valid_rows(decoded))
     rows = {sink.name: rows_of(spec, sink, result[sink.name]) for sink in sinks_of(spec)[:-1]}
     rows[DEAD_LETTERS] = frame_lane.dead_letter_rows(spec, decoded, result)
-    return screened(spec, Screen(spec, work.limits, work.topics, work.ledger_url), given, intake, rows)
+    return screened(spec, path.screen, given, intake, rows)
 
 
 def _intake(

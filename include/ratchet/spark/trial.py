@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 
 import pyarrow as pa
 from pyspark.sql import SparkSession
@@ -13,13 +12,15 @@ from ratchet.errors import SettingsError
 from ratchet.ledger.work import SliceWork
 from ratchet.source.letters import letters_of
 from ratchet.spark import slice as slices
-from ratchet.spark.execution import worker_lane
 from ratchet.spark.execution.intake import Intake, parts_of
+from ratchet.spark.execution.record_path import RecordPath
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.losses import report
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.transforms.kinds import spark_reason
 from ratchet.values.endpoint import Endpoint
+from ratchet.values.withheld import kept_out
 
 
 def failing(
@@ -43,10 +44,9 @@ def failing(
     for work in works:
         parts = parts_of(work.ranges)
         letters, servers = letters_of(work, ledger_url), Servers({}, endpoints)
-        intake = Intake.of(spec, work.topics, servers, parts, letters).for_work(work)
-        numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
-        if work.baseline:
-            report.check(work, intake.tally(iter([numbers])).losses, ())
-        for batch in worker_lane.SinkRowsTask(spec, replace(intake, replay=None), work, DEAD_LETTERS)(iter([numbers])):
-            errors.update(batch.column("error").to_pylist())
+        path = RecordPath.of(spec, Intake.of(spec, work.topics, servers, parts, letters).for_work(work), work)
+        with kept_out(spec.private):
+            for name, rows in path.rows(iter([pa.record_batch({"part": range(len(parts))})]), tally := Tally()):
+                errors.update(rows["error"].to_pylist() if name == DEAD_LETTERS else ())
+        report.check(work, tally.losses, ())
     return dict(errors)

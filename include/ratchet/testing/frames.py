@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from datetime import datetime
 
 import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
@@ -15,21 +14,25 @@ from ratchet.sinks.lookup import sink_of
 from ratchet.spark.engine import SETTINGS
 from ratchet.spark.execution import frame_lane
 from ratchet.spark.execution.decode import good_fields
+from ratchet.spark.execution.record_path import RecordPath
 from ratchet.spark.execution.statements import sql_errors
 from ratchet.spark.failure import explained
 from ratchet.spark.result import letters_of, rows_of
 from ratchet.spark.shipping.sender import sending_in_test
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.transforms.lookups import provided
 
 
-def transformed(
-    spec: Pipeline, rows: pa.RecordBatch, txn_time: datetime, session: SparkSession | None
-) -> dict[str, pa.Table]:
+def transformed(path: RecordPath, session: SparkSession | None, records: pa.Table) -> dict[str, pa.Table]:
     """{sink: what the transform gives it, with positions}; raises what a job of the DataFrame lane raises."""
-    spark = session or local_session()
-    with explained(spec.name, str(spec.transform), lambda: None, spec.private), sending_in_test(spark, spec):
-        good = spark.createDataFrame(pa.Table.from_batches([rows]), StructType(good_fields(spec.source)))
-        result = frame_lane.apply_transform(spec, txn_time, good)
+    spec, spark = path.spec, session or local_session()
+    with (
+        provided(spec, path.intake.servers.endpoints),
+        explained(spec.name, str(spec.transform), lambda: None, spec.private),
+        sending_in_test(spark, spec),
+    ):
+        good = spark.createDataFrame(records.drop_columns("_txn_time"), StructType(good_fields(spec.source)))
+        result = frame_lane.apply_transform(spec, path.txn_time, good)
         given = {**result, DEAD_LETTERS: letters_of(spec, result[DEAD_LETTERS])} if DEAD_LETTERS in result else result
         rows = {name: rows_of(spec, sink_of(spec, name), frame) for name, frame in given.items()}
         return {name: _taken(spec, name, frame) for name, frame in rows.items()}

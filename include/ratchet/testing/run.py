@@ -3,41 +3,35 @@
 from __future__ import annotations
 
 import json
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from decimal import Decimal
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.formats.envelope import Envelope, needs_value_in_every_row
 from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import LineTopic, Topics, of_line
-from ratchet.ledger.work import OffsetRange, SliceWork
+from ratchet.ledger.work import OffsetRange
 from ratchet.protocol import row_limits
 from ratchet.sinks.encoding.forms import canonicalize
 from ratchet.sinks.lookup import all_sinks_of, sink_of, sinks_of, totals_of
 from ratchet.sinks.port import Sink
-from ratchet.sinks.types import DELETED, POSITION
+from ratchet.sinks.types import DELETED
 from ratchet.sinks.writer import check_own
-from ratchet.spark.execution.event_times import date_zones
 from ratchet.spark.execution.intake import Intake
-from ratchet.spark.execution.late import reject_late
+from ratchet.spark.execution.record_path import RecordPath
 from ratchet.spark.execution.tally import Tally
 from ratchet.spark.servers import Servers
 from ratchet.spec.columns import Column
-from ratchet.spec.key_rule import may_merge_times, needs_whole_key
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import is_document
 from ratchet.testing.records import TIME, batch_of
 from ratchet.transforms.kinds import kind_of, spark_reason
-from ratchet.transforms.lookups import provided
-from ratchet.transforms.routing import transform_of
 from ratchet.transforms.screen import Screen
-from ratchet.transforms.tables import TableTransform, letters, records
 from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.time_advice import with_time_advice
@@ -88,8 +82,11 @@ def run(
     if closed_until and not (spec.close and closed_until.tzinfo):
         raise ValueError("closed_until needs a time zone, and a spec with close=Periods(…).")
     cutoff = Cutoff.of(spec.close, spec.timezone, closed_until) if spec.close and closed_until else None
-    made = outputs_of(spec, given, txn_time, spark, endpoints or {}, tally=tally, cutoff=cutoff)
-    ranges = [OffsetRange(name, of_line(n, 0), 0, len(given)) for n, name in enumerate(_topics(spec).names)]
+    topics = Topics(tuple(LineTopic(branch.source.title, "") for branch in spec.branches))
+    intake = replace(Intake.of(spec, topics, Servers({}, endpoints or {}), None), cutoff=cutoff)
+    path = RecordPath(spec, intake, txn_time, Screen(spec, row_limits.current(None, spec), topics))
+    made = with_frames(path, spark).tables(batch_of(given, None, topics if spec.routes else None), tally)
+    ranges = [OffsetRange(name, of_line(n, 0), 0, len(given)) for n, name in enumerate(topics.names)]
     for name, table in made.items():
         check_own(sink_of(spec, name), table, ranges)
     rows = {sink.name: _rows(made[sink.name]) if sink.name in made else [] for sink in sinks_of(spec)}
@@ -108,103 +105,17 @@ def run(
     )
 
 
-def outputs_of(
-    spec: Pipeline,
-    given: Sequence[object] | pa.RecordBatch,
-    txn_time: datetime,
-    spark: SparkSession | None,
-    endpoints: Mapping[str, Endpoint],
-    offsets: Sequence[int] | None = None,
-    work: SliceWork | None = None,
-    tally: Tally | None = None,
-    cutoff: Cutoff | None = None,
-) -> dict[str, pa.Table]:
-    """What each sink is given, dead letters too, by position; nothing of a sink that is given no row.
-
-    With `work`, rows are checked against the limits of its epoch.
-    """
-    if not isinstance(given, pa.RecordBatch):
-        given = batch_of(given, offsets, (work.topics if work else _topics(spec)) if spec.routes else None)
-    if spec.routes:
-        return _routed_outputs(spec, given, txn_time, endpoints, work, tally or Tally())
-    key_required = any(sink.needs_key for sink in spec.sinks)
-    close = spec.close and spec.close.in_pipeline(spec.timezone)
-    envelope = Envelope(
-        spec.source,
-        key_required=key_required,
-        whole_key=needs_whole_key(spec),
-        private=spec.private,
-        endpoints=endpoints,
-        deletions=spec.deletion_columns,
-        repeat_value=needs_value_in_every_row(spec),
-        key_digits=may_merge_times(spec.source, spec.sinks, has_transform=spec.transform is not None),
-        date_zones=date_zones(spec.event_column, close),
-    )
-    opened = envelope.open(given)
-    if tally is not None:
-        tally.opened(opened)
-        tally.add_event_times(opened, spec.event_column)
-    opened = reject_late(opened, work.cutoff if work else cutoff)
-    if tally is not None:
-        tally.add_period_times(opened, close)
-    if spark is None and spark_reason(spec):
+def with_frames(path: RecordPath, spark: SparkSession | None = None) -> RecordPath:
+    """Let the path run a DataFrame or SQL transform, in `spark` or in a local session."""
+    if spark is None and spark_reason(path.spec):
         from ratchet.testing.frames import local_session
 
         spark = local_session()
-    if kind_of(spec).only_spark:
-        from ratchet.testing.frames import transformed
+    if not kind_of(path.spec).only_spark:
+        return path
+    from ratchet.testing.frames import transformed
 
-        with provided(spec, endpoints):
-            made = transformed(spec, opened.rows, txn_time, spark)
-    else:
-        made = TableTransform(spec, endpoints)(records(opened.rows, txn_time)) if opened.rows.num_rows else {}
-    limits = work.limits if work else row_limits.current(None, spec)
-    screen = Screen(spec, limits, Topics.one(spec.source.title), work.ledger_url if work else "")
-    made = screen(pa.Table.from_batches([opened.rows]), made)
-    if opened.dead.num_rows:
-        of_transform = [made[DEAD_LETTERS]] if DEAD_LETTERS in made else []
-        made = {
-            **made,
-            DEAD_LETTERS: pa.concat_tables([letters(opened.dead), *of_transform], promote_options="default"),
-        }
-    return _by_position(made)
-
-
-def _topics(spec: Pipeline) -> Topics:
-    return Topics(tuple(LineTopic(branch.source.title, "") for branch in spec.branches))
-
-
-def _routed_outputs(
-    spec: Pipeline,
-    given: pa.RecordBatch,
-    txn_time: datetime,
-    endpoints: Mapping[str, Endpoint],
-    work: SliceWork | None,
-    tally: Tally,
-) -> dict[str, pa.Table]:
-    """Compute `outputs_of` for a pipeline with routes."""
-    kind_of(spec)  # Rejects DataFrame transforms.
-    topics, limits = (work.topics, work.limits) if work else (_topics(spec), row_limits.current(None, spec))
-    starts = work.sink_starts if work else {}
-    transform = transform_of(spec, topics, endpoints, starts)
-    screen = Screen(spec, limits, topics, work.ledger_url if work else "")
-    intake = replace(Intake.of(spec, topics, Servers({}, endpoints), None), sink_starts=starts)
-    tables: defaultdict[str, list[pa.Table]] = defaultdict(list)
-    for opened in intake.decode(iter([given])):
-        tally.opened(opened)
-        tally.add_event_times(opened, spec.event_column)
-        if opened.rows.num_rows:
-            good = records(opened.rows, txn_time)
-            for name, rows in screen(good, transform(good)).items():
-                tables[name].append(rows)
-        if opened.dead.num_rows:
-            tables[DEAD_LETTERS].append(letters(opened.dead))
-    return _by_position({name: pa.concat_tables(parts, promote_options="default") for name, parts in tables.items()})
-
-
-def _by_position(tables: Mapping[str, pa.Table]) -> dict[str, pa.Table]:
-    order = [(column.name, "ascending") for column in POSITION]
-    return {name: table.sort_by(order) for name, table in tables.items() if table.num_rows}
+    return replace(path, frame_transform=partial(transformed, path, spark))
 
 
 def _rows(table: pa.Table) -> list[Row]:

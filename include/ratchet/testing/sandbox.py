@@ -5,7 +5,6 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from itertools import count
@@ -20,7 +19,7 @@ from psycopg import sql
 from psycopg.rows import dict_row
 
 from ratchet.destinations.port import Destination, Owner, Reach
-from ratchet.errors import SettingsError
+from ratchet.errors import ReplayLoss, SettingsError
 from ratchet.extras import require
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.database.urls import parse_url
@@ -40,21 +39,21 @@ from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.process import process_slice
-from ratchet.protocol.times import event_times
 from ratchet.protocol.votes import take_try
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.writer import Into, Writer, vote_for
 from ratchet.source.letters import letters_of
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spark.execution.intake import Intake
-from ratchet.spark.execution.kept_schemas import with_kept_schemas
+from ratchet.spark.execution.record_path import RecordPath
 from ratchet.spark.execution.tally import Tally
+from ratchet.spark.execution.vote import vote_of
+from ratchet.spark.losses import report
 from ratchet.spark.servers import Servers
-from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.routes import Route
-from ratchet.testing.losses import check_losses
 from ratchet.testing.records import Record, batch_of, topic_of
-from ratchet.testing.run import outputs_of
+from ratchet.testing.run import with_frames
 from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.time_advice import with_time_advice
@@ -238,12 +237,12 @@ class Sandbox:
         self._partitions += [self._partition_of(record) for record in records]
         self._records += records
 
-    def _read(self, work: SliceWork, tally: Tally, writer: Writer | None = None) -> pa.RecordBatch:
-        """Read a slice's records as a Spark task does."""
+    def _path(self, work: SliceWork) -> tuple[RecordPath, pa.RecordBatch]:
+        """Return a slice's path and its input: the records, or a part number if the task reads kept ones."""
         parts = (work.ranges,) if work.kept else None
         inputs = pa.record_batch({"part": [0]}) if parts else self._fetch(work)
         intake = Intake.of(self.spec, work.topics, Servers({}, self._endpoints), parts).for_work(work)
-        return pa.concat_batches([batch_of([]), *intake.keeping(iter([inputs]), tally, writer)])
+        return with_frames(RecordPath.of(self.spec, intake, work)), inputs
 
     def _fetch(self, work: SliceWork) -> pa.RecordBatch:
         offsets = sorted(
@@ -259,31 +258,23 @@ class Sandbox:
         return batch_of(records, offsets, work.topics if self.spec.routes else None)
 
     def _job(self, work: SliceWork) -> Vote:
-        tally = Tally()
+        tally, (path, inputs) = Tally(), self._path(work)
         stagings, sinks = direct.stagings(self._ledger, self.spec, self._open), sinks_of(self.spec)
         with Writer(Into.of(self.spec, self.url, work, stagings), Tag(0, 0), sinks) as writer:
-            batch = self._read(work, tally, writer)
-            check_losses(self.spec, work, batch, self._endpoints, self._warn)
-            endpoints, find_schemas = with_kept_schemas(work, self._endpoints, tally)
-            outputs = outputs_of(self.spec, batch, work.txn_time, None, endpoints, None, work, tally)
-            find_schemas(batch)
-            for sink in sinks:
-                if sink.name in outputs:
-                    writer.write(sink, outputs[sink.name])
+            path.write(iter([inputs]), tally, writer)
+            self._check_losses(work, tally)
             votes = {name: vote_for([done] if done.rows else []) for name, done in writer.finish().items()}
-        vote = Vote(len(batch), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, self.spec.code_hash, _WHO, {})
-        return replace(
-            vote,
-            earliest=tally.earliest,
-            latest=tally.latest,
-            event_times=event_times.vote_of(
-                self.spec.event_column, tally.event_spans, self.spec.close, tally.period_spans
-            ),
-            drift=tally.stored_drift,
-            sightings=tally.stored_sightings,
-            kept=tally.kept if work.keeps else None,
-            schemas=tally.schemas,
-        )
+        return vote_of(self.spec, work, votes, tally, _WHO)
+
+    def _check_losses(self, work: SliceWork, tally: Tally) -> None:
+        """Raise ReplayLoss if a Spark job would. `replay` and `release` only warn of a change that looks intended."""
+        if losses := report.confirmed(work, tally.losses, tally.drift):
+            message = report.describe(work, losses)
+            if not (self._warn and all(each.has_both_fields for each in losses)):
+                raise ReplayLoss(message)
+            self._warn(
+                f"Outside the sandbox, this stops with {ReplayLoss.code}: {message}. In a test, pass accept_loss=True."
+            )
 
     def _topic(self, *_: object) -> TopicOffsets:
         """A record's offset is its number among the records of all topics, so each topic's offsets have gaps."""

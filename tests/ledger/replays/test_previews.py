@@ -17,10 +17,9 @@ from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.replays.impact import describe, summarize
 from ratchet.operate.replays.preview import preview
 from ratchet.sinks.lookup import sinks_of
-from ratchet.spark.execution.tally import Tally
 from ratchet.spark.writing import Encoding
 from ratchet.testing import Sandbox
-from ratchet.testing.run import outputs_of
+from tests.ledger.outputs import sandbox_outputs
 from tests.table_changes import POSITION, Layout, changes, parse_preview, read_tables
 from tests.unit.test_docs import ROOT
 
@@ -60,7 +59,7 @@ class Baskets(Sandbox):
     def reprocess(self, works, take):
         for work in works:
             work = replace(work, ledger_url=self.url)
-            outputs = outputs_of(self.spec, self._read(work, Tally()), work.txn_time, None, {}, None, work)
+            outputs = sandbox_outputs(self, work)
             for sink in (each for each in sinks_of(self.spec) if each.name in outputs):
                 parts = Encoding(sink, work.ranges, False)(iter(outputs[sink.name].to_batches()))
                 take(sink, (part["part"][0].as_py() for part in parts))

@@ -35,10 +35,9 @@ from ratchet.operate.verify import verify
 from ratchet.protocol.compact import compact
 from ratchet.sinks.encoding.binary import encoder_of
 from ratchet.sinks.lookup import sinks_of
-from ratchet.spark.execution.tally import Tally
 from ratchet.testing import Record, Sandbox
-from ratchet.testing.run import outputs_of
 from ratchet.values.endpoint import Endpoint
+from tests.ledger.outputs import sandbox_outputs
 
 KEY, STRICT_KEY, VALUES = "k bigint, j int", "k bigint not null", "v bigint, customer int, at timestamp not null"
 COLUMNS = f"{KEY}, {VALUES}"
@@ -194,8 +193,7 @@ class Workload(Sandbox):
     def _dry_run(self) -> None:
         def reprocess(works, consume) -> None:
             (work,) = works
-            batch = self._read(work, Tally())
-            outputs = outputs_of(self.spec, batch[: len(batch) // 2], work.txn_time, None, {}, None, work)
+            outputs = {name: rows[: len(rows) // 2] for name, rows in sandbox_outputs(self, work).items()}
             for sink in (each for each in sinks_of(self.spec) if each.name in outputs):
                 rows = sink.combine(outputs[sink.name])
                 encoder = encoder_of(rows.schema, sink.written)

@@ -43,6 +43,7 @@ from ratchet.source.letters import Letters
 from ratchet.spark.execution.decode import Decoding
 from ratchet.spark.execution.intake import Intake
 from ratchet.spark.servers import Servers
+from ratchet.spark.execution.record_path import RecordPath
 from ratchet.spark.execution.worker_lane import SinkRowsTask
 from tests.proof.points.lines.connect_1 import PIPELINE as spec
 
@@ -50,7 +51,8 @@ topics, ranges = Topics.one("t"), (OffsetRange("t", 0, 0, 10),)
 for name in ("first", "second", "first"):
     intake = Intake.of(spec, topics, Servers({}), (ranges,), Letters(os.environ["LEDGER"], name, 1, ""))
     work = SliceWork(None, ranges, {}, None, topics, 0, {})
-    task = Decoding(intake) if sys.argv[1] == "Decoding" else SinkRowsTask(spec, intake, work, "dead_letters")
+    path = RecordPath.of(spec, intake, work)
+    task = Decoding(intake) if sys.argv[1] == "Decoding" else SinkRowsTask(path, "dead_letters")
     list(task(iter([pa.record_batch({"part": [0]})])))
 """
 

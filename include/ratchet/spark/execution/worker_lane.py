@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from dataclasses import astuple, dataclass
-from datetime import datetime
+from dataclasses import astuple, dataclass, replace
 
 import pyarrow as pa
 from pyspark import TaskContext
@@ -13,22 +12,18 @@ from pyspark.sql import DataFrame
 from pyspark.sql.types import StringType, StructField, StructType
 
 from ratchet.errors import OtherCode
-from ratchet.ledger.work import SinkVote, SliceWork, Tag
+from ratchet.ledger.work import SinkVote, Tag
 from ratchet.logs import get_logger
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.sinks.writer import Into, Writer, Written, vote_for
 from ratchet.spark.data_types import data_type
-from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.record_path import RecordPath
 from ratchet.spark.execution.tally import Tally
 from ratchet.spark.tasks import collect
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
-from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.transforms.printed import Printed, shortened
-from ratchet.transforms.routing import transform_of
-from ratchet.transforms.screen import Screen
-from ratchet.transforms.tables import letters, records
 
 _REPORT = StructType([StructField(name, StringType()) for name in ("written", "tally", "printed")])
 """Spark Connect would send a DDL string to the server for parsing."""
@@ -39,16 +34,13 @@ _ARROW = pa.schema([(name, pa.string()) for name in _REPORT.names])
 class WriteTask:
     """The Spark task that writes to all sinks. It is pickled to the workers."""
 
-    spec: Pipeline
+    path: RecordPath
     job_hash: str
-    intake: Intake
     into: Into
-    txn_time: datetime
-    screen: Screen
 
     @property
     def private(self) -> bool:
-        return self.spec.private
+        return self.path.spec.private
 
     @withholding
     def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
@@ -58,27 +50,16 @@ class WriteTask:
         """
         task = TaskContext.get()
         assert task is not None
-        tag, tally = Tag(task.partitionId(), task.taskAttemptId()), Tally()
-        if self.spec.job_hash != self.job_hash:
+        spec, tag = self.path.spec, Tag(task.partitionId(), task.taskAttemptId())
+        if spec.job_hash != self.job_hash:
             raise OtherCode(
-                f"{self.spec.name}: this worker has code hash {self.spec.job_hash}, but the driver has "
-                f"{self.job_hash}. Install the same version on every machine in the cluster."
+                f"{spec.name}: this worker has code hash {spec.job_hash}, but the driver has {self.job_hash}. "
+                "Install the same version on every machine in the cluster."
             )
-        printed = Printed()
-        transform = transform_of(
-            self.spec, self.intake.topics, self.intake.servers.endpoints, self.intake.sink_starts, printed
-        )
-        sinks = sinks_of(self.spec)
-        by_name = {sink.name: sink for sink in sinks}
+        tally, printed = Tally(), Printed()
         # Replays come in quick succession, and a new session costs PostgreSQL more than a small one's rows.
-        with Writer(self.into, tag, sinks, lingers=self.into.token.revision > 0) as writer:
-            for opened in self.intake.opened(batches, tally, writer):
-                if opened.rows.num_rows:
-                    good = records(opened.rows, self.txn_time)
-                    for name, rows in self.screen(good, transform(good), normalized=True).items():
-                        writer.write(by_name[name], rows, normalized=True)
-                if opened.dead.num_rows:
-                    writer.write(by_name[DEAD_LETTERS], letters(opened.dead))
+        with Writer(self.into, tag, sinks_of(spec), lingers=self.into.token.revision > 0) as writer:
+            self.path.write(batches, tally, writer, printed)
             results = writer.finish()
         written = {name: astuple(result) for name, result in results.items() if result.rows}
         cells = [[json.dumps(written)], [tally.to_json()], [printed.text]]
@@ -91,47 +72,37 @@ class WriteTask:
 class SinkRowsTask:
     """The Spark task that computes one sink's rows without writing them."""
 
-    spec: Pipeline
-    intake: Intake
-    work: SliceWork
+    path: RecordPath
     sink: str
 
     @property
     def private(self) -> bool:
-        return self.spec.private
+        return self.path.spec.private
 
     @withholding
     def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """The rows that the sink needs, batch by batch."""
-        transform = transform_of(self.spec, self.intake.topics, self.intake.servers.endpoints, self.intake.sink_starts)
-        screen = Screen(self.spec, self.work.limits, self.work.topics, self.work.ledger_url)
-        for opened in self.intake.restricted_to(self.spec.source_of(self.sink)).opened(batches, Tally()):
-            tables: list[pa.Table] = []
-            if opened.rows.num_rows:
-                good = records(opened.rows, self.work.txn_time)
-                outputs = screen(good, transform(good))
-                tables += [outputs[self.sink]] if self.sink in outputs else []
-            if opened.dead.num_rows and self.sink == DEAD_LETTERS:
-                tables.append(letters(opened.dead))
-            for table in tables:
-                yield from table.to_batches()
+        intake = self.path.intake.restricted_to(self.path.spec.source_of(self.sink))
+        for name, rows in replace(self.path, intake=intake).rows(batches, Tally()):
+            if name == self.sink:
+                yield from rows.to_batches()
 
 
 def rows_of(source: DataFrame, task: SinkRowsTask) -> DataFrame:
     """Return one sink's rows of a slice as a DataFrame."""
-    sink = sink_of(task.spec, task.sink)
+    sink = sink_of(task.path.spec, task.sink)
     hidden = [DELETED] if DELETED in sink.written else []
     fields = [StructField(c.name, data_type(c.type)) for c in (*sink.needed, *hidden, *POSITION)]
-    return source.mapInArrow(checked(task, task.spec), StructType(fields))
+    return source.mapInArrow(checked(task, task.path.spec), StructType(fields))
 
 
 def run(source: DataFrame, task: WriteTask) -> tuple[dict[str, SinkVote], Tally]:
     """Run the job over part numbers or records. The votes name only the writers of attempts that Spark accepted."""
-    reports = collect(source.mapInArrow(checked(task, task.spec), _REPORT))
+    reports = collect(source.mapInArrow(checked(task, task.path.spec), _REPORT))
     if printed := "".join(r["printed"] for r in reports).rstrip():
         get_logger().info(f"The transform printed:\n{shortened(printed)}")
     writes = [json.loads(r["written"]) for r in reports]
     votes: dict[str, SinkVote] = {}
-    for sink in sinks_of(task.spec):
+    for sink in sinks_of(task.path.spec):
         votes[sink.name] = vote_for(Written(*written[sink.name]) for written in writes if sink.name in written)
     return votes, Tally.sum(r["tally"] for r in reports)

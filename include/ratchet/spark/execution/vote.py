@@ -1,0 +1,32 @@
+"""Turns the results of a slice's tasks into its vote."""
+
+from __future__ import annotations
+
+from ratchet.ledger.work import SinkVote, SliceWork, Vote
+from ratchet.protocol.mirrors import with_sightings
+from ratchet.protocol.times import event_times
+from ratchet.spark.execution.tally import Tally
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+
+
+def vote_of(spec: Pipeline, work: SliceWork, sinks: dict[str, SinkVote], tally: Tally, application: str) -> Vote:
+    """Return the vote without what only a Spark job knows: the positions reached in Kafka, and its timings."""
+    return Vote(
+        records=sum(tally.records.values()),
+        ranges=work.ranges,
+        sinks=sinks,
+        dead_letters=sinks[DEAD_LETTERS].rows,
+        reached={},
+        code_hash=spec.code_hash,
+        application_id=application,
+        seconds={},
+        cut=tally.cut,
+        earliest=tally.earliest,
+        latest=tally.latest,
+        event_times=event_times.vote_of(spec.event_column, tally.event_spans, spec.close, tally.period_spans),
+        drift=tally.stored_drift,
+        sightings=tally.stored_sightings if with_sightings(spec) else (),
+        kept=tally.kept if work.keeps else None,
+        schemas=tally.schemas,
+        warnings=tally.warnings,
+    )
