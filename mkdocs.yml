@@ -94,8 +94,6 @@ nav:
       - operations/retention.md
       - operations/repair-delta.md
       - operations/upgrade.md
-      - operations/older-ledgers.md
-      - operations/convert-format-1.md
       - operations/move.md
   - Reference:
       - reference/commands.md
