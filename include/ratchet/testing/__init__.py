@@ -1,7 +1,6 @@
 """Tests of a user's pipeline: its transform, its committers and its own destinations.
 
-Imports: destinations, dev, errors, extras, formats, ledger, operate, protocol, sinks, source, spark, spec, transforms,
-values.
+Imports: destinations, dev, errors, extras, ledger, operate, protocol, sinks, source, spark, spec, transforms, values.
 """
 
 from ratchet.spec.udfs import defer_udfs

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import warnings
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from functools import partial
@@ -19,7 +18,7 @@ from psycopg import sql
 from psycopg.rows import dict_row
 
 from ratchet.destinations.port import Destination, Owner, Reach
-from ratchet.errors import ReplayLoss, SettingsError
+from ratchet.errors import SettingsError
 from ratchet.extras import require
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.database.urls import parse_url
@@ -93,7 +92,6 @@ class Sandbox:
         self._first_rules: dict[str, str] = {}
         self._runs = count(1)
         self._newest_event: dict[str, Any] | None = None
-        self._warn: Callable[[str], None] | None = None
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
@@ -136,13 +134,10 @@ class Sandbox:
         return max(self._offsets, default=0)
 
     def replay(self, txid: int, records: Sequence[object] | None = None, *, accept_loss: bool = False) -> None:
-        """Replay a transaction.
+        """Replay a transaction. Raises ReplayLoss if that would lose values, unless `accept_loss` is set.
 
         Other `records`, as many as it had, stand in for a corrected transform, and imply `accept_loss`. They also
         replace its kept records.
-
-        If a column becomes null and both its earlier and its current field occur, this warns that a real replay needs
-        `--accept-loss`. Other losses raise ReplayLoss.
         """
         offsets, records = self._offsets.get(txid, []), None if records is None else _listed(records)
         if records is not None and offsets and len(records) != len(offsets):
@@ -157,12 +152,12 @@ class Sandbox:
         if records is not None:
             with self._ledger.begin() as conn:
                 kept.delete(conn, self.spec.name, txid)
-        self._run_revision()
+        self._run_all()
 
     def release(self, txid: int, *, late: bool = False, accept_loss: bool = False) -> None:
         """Process a transaction's dead letters again, or with `late` load its late records. See `replay` for losses."""
         release.ask(self._ledger, self.spec, txid, txid, "", "a test", _WHO, late=late, accept_loss=accept_loss)
-        self._run_revision()
+        self._run_all()
 
     def close_periods(self, now: datetime) -> dict[str, Any] | None:
         """Close the periods that are due at `now`, and return the `extra` of the asset event, if there is one."""
@@ -202,16 +197,6 @@ class Sandbox:
         if self._first_rules.setdefault(source.title, source.rule) != source.rule or source.begin == "unread":
             return route
         return route.model_copy(update={"source": source.model_copy(update={"begin": "earliest"})})
-
-    def _run_revision(self) -> None:
-        messages: list[str] = []
-        self._warn = messages.append
-        try:
-            self._run_all()
-        finally:
-            self._warn = None
-        for message in messages:
-            warnings.warn(message, stacklevel=3)
 
     def _run_all(self) -> None:
         if any(sink.is_direct and sink.destinations[0].is_log for sink in self.spec.sinks):
@@ -262,19 +247,9 @@ class Sandbox:
         stagings, sinks = direct.stagings(self._ledger, self.spec, self._open), sinks_of(self.spec)
         with Writer(Into.of(self.spec, self.url, work, stagings), Tag(0, 0), sinks) as writer:
             path.write(iter([inputs]), tally, writer)
-            self._check_losses(work, tally)
+            report.check(work, tally.losses, tally.drift)
             votes = {name: vote_for([done] if done.rows else []) for name, done in writer.finish().items()}
         return vote_of(self.spec, work, votes, tally, _WHO)
-
-    def _check_losses(self, work: SliceWork, tally: Tally) -> None:
-        """Raise ReplayLoss if a Spark job would. `replay` and `release` only warn of a change that looks intended."""
-        if losses := report.confirmed(work, tally.losses, tally.drift):
-            message = report.describe(work, losses)
-            if not (self._warn and all(each.has_both_fields for each in losses)):
-                raise ReplayLoss(message)
-            self._warn(
-                f"Outside the sandbox, this stops with {ReplayLoss.code}: {message}. In a test, pass accept_loss=True."
-            )
 
     def _topic(self, *_: object) -> TopicOffsets:
         """A record's offset is its number among the records of all topics, so each topic's offsets have gaps."""

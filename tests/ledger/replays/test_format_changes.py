@@ -11,7 +11,6 @@ from typer.testing import CliRunner
 from ratchet import Accumulate, Append, Csv, Debezium, Json, KafkaConnect, Periods, Upsert
 from ratchet.cli import app
 from ratchet.errors import ReplayLoss
-from ratchet.operate.replays import replay
 from ratchet.testing import Record
 from tests.ledger.erasure.sandbox import ErasingSandbox
 
@@ -132,16 +131,12 @@ def test_reordered_csv_columns_need_acceptance(loaded, swapped):
         ("fax string", "email string", [{"fax": "a"}, {"email": "new"}]),
     ],
 )
-def test_the_sandbox_only_warns_if_both_fields_occur(loaded, before, after, records):
+def test_accepting_the_loss_is_the_first_advice_if_both_fields_occur(loaded, before, after, records):
     old, new = (shop(Json(f"id int, {each}"), f"id int, {each.split()[0]} string") for each in (before, after))
     box = loaded(old, [{"id": n} | record for n, record in enumerate(records)])
     box.deploy(new)
-    replay.ask(box._ledger, box.spec, 1, 1, "as an operator would", "test")
-    with pytest.raises(ReplayLoss, match=r"--accept-loss.*If the field was renamed"):
-        box.commit()
-    with pytest.warns(UserWarning, match="RAT-407.*--accept-loss") as warnings:
-        box.replay(1)
-    assert warnings[0].filename == __file__
+    refusal(box, r"--accept-loss.*If the field was renamed")
+    box.replay(1, accept_loss=True)
     assert column(box, after.split()[0]) == [None, "new"]
 
 

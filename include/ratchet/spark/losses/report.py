@@ -96,22 +96,15 @@ def combine_losses(losses: Iterable[Loss]) -> tuple[Loss, ...]:
 
 def check(work: SliceWork, losses: Sequence[Loss], drift: Sequence[Drift]) -> None:
     """Raise ReplayLoss if the tasks of a slice have found a loss, or if its drift shows one."""
-    if losses := confirmed(work, losses, drift):
-        raise ReplayLoss(describe(work, losses))
-
-
-def confirmed(work: SliceWork, losses: Sequence[Loss], drift: Sequence[Drift]) -> list[Loss]:
-    """Return the losses that stand once the whole slice is read."""
-    if work.baseline is None:
-        return []
     losses = [each for each in losses if each.records]
     # The committed drift describes other records than a release or a replay after an erasure reads.
-    if losses or work.baseline.has_erased_records or work.releases is not None:
-        return losses
-    return list(_vanished(work.baseline, drift))
+    if not losses and work.baseline and not work.baseline.has_erased_records and work.releases is None:
+        losses = list(_vanished(work.baseline, drift))
+    if losses:
+        raise ReplayLoss(_describe(work, losses))
 
 
-def describe(work: SliceWork, losses: Sequence[Loss]) -> str:
+def _describe(work: SliceWork, losses: Sequence[Loss]) -> str:
     """State the losses, with the likelier remedy first."""
     pipeline, txid = work.token.pipeline, work.token.txid
     losses = sorted(losses, key=lambda each: each.has_both_fields)[:_LISTED]
@@ -127,8 +120,7 @@ def describe(work: SliceWork, losses: Sequence[Loss]) -> str:
     if any(each.problem == UNKNOWN[0] for each in losses):
         return (
             f"{pipeline}: {action} transaction {txid} could lose data: {UNKNOWN[0]}, so the values cannot be compared. "
-            f"To {effect} anyway, {accept}. `ratchet replay {pipeline} --stale --accept-loss --reason …` does this "
-            "once for all results of older code"
+            f"To {effect} anyway, {accept}. Extend it with --to for the other transactions of that code"
         )
     if all(each.has_both_fields for each in losses):
         advice = f"Both fields occur in the records. If the change is intended, {accept}. {remedies}"
