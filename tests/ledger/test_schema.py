@@ -131,7 +131,7 @@ def test_rows_of_transactions_that_the_ledger_does_not_know_are_not_mixed_with_i
 
 def test_a_ledger_that_was_not_migrated_says_so(ledger_url, log):
     with Ledger(ledger_url) as bare:
-        with pytest.raises(NotMigrated, match=r'^relation "ratchet.targets" does not exist; run `ratchet migrate`$'):
+        with pytest.raises(NotMigrated, match=r'^relation "ratchet.pipelines" does not exist; run `ratchet migrate`$'):
             begin(bare, SPEC, Run("dag", "a"), log.offsets, always_active)
         with pytest.raises(NotMigrated, match=r'^relation "ratchet.runs" does not exist; run `ratchet migrate`$'):
             claim_of(bare, Run("dag", "a"))

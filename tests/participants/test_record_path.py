@@ -3,6 +3,7 @@
 import pytest
 
 from ratchet import Append, Json, Limits, Pipeline, Route, Topic
+from ratchet.errors import LimitExceeded
 from ratchet.testing import Record
 
 from .readers import tuples
@@ -21,7 +22,7 @@ def test_a_lowered_limit_applies_to_new_records_but_not_to_a_replay(sandbox, is_
     box = sandbox(spec(is_routed))
     box.commit([record])
     box.deploy(spec(is_routed, limits=Limits(rows_per_record=1)))
-    box.commit([record])
     box.replay(1)
-    assert tuples(box, "select _txid, n from t order by n") == [(1, 1), (1, 2)]
-    assert tuples(box, "select txid from ratchet.dead_letters") == [(2,)]
+    assert tuples(box, "select n from t order by n") == [(1,), (2,)]
+    with pytest.raises(LimitExceeded):
+        box.commit([record])

@@ -219,7 +219,7 @@ def test_unproven_skip_is_recorded(rig, monkeypatch):
         """Read in this process, where the broker's responses can be replaced."""
         with monkeypatch.context() as patch:
             silence(patch, since=1)
-            tally = task.intake.tally(iter(source.toArrow().to_batches()))
+            tally = task.path.intake.tally(iter(source.toArrow().to_batches()))
         return {name: NOTHING for name in ("last", "dead_letters")}, Tally.sum([tally.to_json()])
 
     for work in (first, second, third):

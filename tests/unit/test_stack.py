@@ -16,6 +16,7 @@ from ratchet.dev.stack.airflow import Airflow
 from ratchet.dev.stack.kafka import KafkaBroker
 from ratchet.dev.stack.ports import HOST, Ports
 from ratchet.dev.stack.server import Server, environment
+from ratchet.dev.stack.start_time import StartTime
 from ratchet.dev.stack.supervisor import Supervisor
 from ratchet.errors import StackError
 from tests.until import until
@@ -277,9 +278,9 @@ time.sleep(60)
 
 def test_a_stranger_that_has_a_recorded_number_is_left_alone(tmp_path, supervisor, lines):
     stranger = subprocess.Popen(["sleep", "60"], start_new_session=True)
-    started = psutil.Process(stranger.pid).create_time()
-    (tmp_path / "processes.json").write_text(json.dumps([["script", stranger.pid, started - 100]]))
-    (tmp_path / "supervisor.pid").write_text(json.dumps([stranger.pid, started - 100]))
+    boot, ticks = StartTime.of(stranger.pid)
+    (tmp_path / "processes.json").write_text(json.dumps([["script", stranger.pid, boot, ticks - 100]]))
+    (tmp_path / "supervisor.pid").write_text(json.dumps([stranger.pid, boot, ticks - 100]))
     supervisor.end_leftovers()
     assert running(tmp_path) is None and down(tmp_path) == "the servers are not running"
     assert stranger.poll() is None and lines == []

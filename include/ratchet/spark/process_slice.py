@@ -159,8 +159,8 @@ def _check_permissions(file: Path) -> None:
         raise SettingsError(f"{file} is accessible to other users. Restrict it with chmod 600.")
 
 
-def run() -> None:
-    """Run the application with this process's arguments, and exit with a status that says whether to retry."""
+if __name__ == "__main__":
+    # The exit status says whether to retry.
     try:
         end_with_parent()
         choose_form()
@@ -170,7 +170,3 @@ def run() -> None:
         message = "\n".join([f"{type(error).__name__}: {error}", *getattr(error, "__notes__", ())])
         get_logger().error(message, code=error.code)
         sys.exit(1 if is_retryable(error) else FAILED_FOR_GOOD)
-
-
-if __name__ == "__main__":
-    run()

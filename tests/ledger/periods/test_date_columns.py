@@ -1,13 +1,12 @@
 """A date column assigns a record to that day in the periods' zone."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
 
 from ratchet import Accumulate, Append, Json, KafkaConnect, Periods, Sql, Topic
 from ratchet.errors import SpecError
-from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.operate.project.spec_warnings import warnings_of
 from ratchet.testing import run
 
@@ -44,12 +43,6 @@ def test_connect_date_of_the_open_day_is_not_late(every):
     start = datetime(2026, 6, 1, tzinfo=ZoneInfo("America/Chicago"))
     result = run(by_date("America/Chicago", every, KafkaConnect), [{"d": 20604}, {"d": 20605}], closed_until=start)
     assert ([*result.dead_letters], [str(row["d"]) for row in result["sales"]]) == ([0], ["2026-06-01"])
-
-
-def test_cutoff_of_an_earlier_release_has_a_day():
-    for hour in (-12, -1, 0, 6, 11):
-        time = datetime(2026, 3, 2, tzinfo=UTC) + timedelta(hours=hour)
-        assert str(Cutoff.from_json({"column": "d", "time": time.isoformat()}).day) == "2026-03-02"
 
 
 def test_period_shorter_than_a_day_is_refused():

@@ -27,7 +27,6 @@ from ratchet.spec.pipeline import Pipeline
 
 TIMEOUT_SECONDS = 10.0
 """The timeout for one Airflow API request."""
-"""The id of the maintenance DAG in a user's project, and in the checkout."""
 _NO_DAG = "Check that ratchet's DAG file is deployed, run `ratchet validate`, and read the dag-processor's log."
 DEFAULT_POOL = "default_pool"
 """The pool that Airflow uses for tasks that specify none."""

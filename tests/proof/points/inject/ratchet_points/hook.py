@@ -116,7 +116,7 @@ def _worker_lanes(module: ModuleType) -> None:
 
     @functools.wraps(call)
     def working(self: Any, given: Any):
-        current.set(Operation("spark worker", self.spec.name))
+        current.set(Operation("spark worker", self.path.spec.name))
         with point("the Spark task"):
             yield from call(self, given)
 
@@ -130,11 +130,12 @@ def _releases(task: Any) -> None:
 
     @functools.wraps(call)
     def reading(self: Any, given: Any):
-        if self.intake.letters is not None:
-            current.set(Operation("spark worker", self.intake.letters.pipeline))
-        elif self.intake.kept is not None:
-            current.set(Operation("spark worker", self.intake.kept.manifest.pipeline))
-        elif work := self.intake.replay or self.intake.with_schemas:
+        intake = getattr(self, "path", self).intake
+        if intake.letters is not None:
+            current.set(Operation("spark worker", intake.letters.pipeline))
+        elif intake.kept is not None:
+            current.set(Operation("spark worker", intake.kept.manifest.pipeline))
+        elif work := intake.replay or intake.with_schemas:
             current.set(Operation("spark worker", work.token.pipeline))
         else:
             current.set(Operation("spark worker", "-"))
