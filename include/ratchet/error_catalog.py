@@ -334,15 +334,13 @@ EXPLAINED = (
         errors.ReplayLoss,
         "A replay or release would lose or rescale values that an earlier format read.",
         "The current format rejects records that it loaded before, no longer finds a field that had a value, or reads "
-        "a decimal without a schema at another scale. The error also occurs if the earlier format is unknown: the "
-        "ledger did not record it, or the spec no longer has its class or its registry's connection.",
+        "a decimal without a schema at another scale, or the earlier format is unknown and cannot be compared.",
         "the replay or release is given up; the previous result and the dead letters remain",
         (
             "If a field was renamed, list its earlier names, as in `cost int from cost or price`, and try again.",
             "If older records lack a new field, declare it without `not null`.",
-            "If the earlier format is unknown, preview and run `ratchet replay NAME --stale --accept-loss`.",
             "If the old rows are right, dismiss the replay with `ratchet replay NAME --from TXID --cancel`.",
-            "If the change is intended, preview it with `--accept-loss --dry-run`, then repeat with `--accept-loss`.",
+            "Otherwise preview the change with `--accept-loss --dry-run`, and then repeat it with `--accept-loss`.",
         ),
     ),
     Explanation(

@@ -10,7 +10,6 @@ from contextlib import contextmanager
 import pytest
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions
 from kafka.partitioner import murmur2
-from ratchet.operate.upgrade.new_tables import inheriting_privileges
 
 from ratchet import Append, KafkaTopic, KafkaTopics, Pipeline, Sql
 from ratchet.airflow.connections import servers
@@ -31,6 +30,7 @@ from ratchet.operate.deletion.drop import drop
 from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.operate.roles import grant
+from ratchet.operate.upgrade.schema import inheriting_privileges
 from ratchet.operate.upkeep import upkeep
 from ratchet.protocol import direct
 from ratchet.protocol.planning.sizing import Capacity

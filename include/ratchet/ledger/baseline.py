@@ -40,9 +40,10 @@ class Commit:
                 return earlier if set(earlier.connections) <= set(connections) else None
         return None
 
-    def had_route(self, topic: Topic) -> bool:
-        """Return False if the code version is known to have had no route for the topic."""
-        return self.routes is None or topic.is_several or route_of(self.routes, topic.title) is not None
+    def is_unknown(self, topic: Topic, connections: Collection[str]) -> bool:
+        """Return whether the commit may have read the topic with a format that cannot be rebuilt."""
+        had_route = self.routes is None or topic.is_several or route_of(self.routes, topic.title) is not None
+        return had_route and self.source(topic.title, topic, connections) is None
 
     def renames(self, sinks: Collection[str]) -> dict[str, str]:
         """Map the name of each column of these sinks that was renamed since to its current name."""

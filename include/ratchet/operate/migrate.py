@@ -212,7 +212,7 @@ def _migrate(
                 sink_gaps.track(conn, spec, created=created)
                 changes, sinks = missing_history.additions(conn, spec, changes)
                 register_periods(conn, spec, changes, say)
-                pipeline_upgrade.complete(conn, spec)
+                advice += pipeline_upgrade.complete(conn, spec)
                 advice += [*starts, *replay_advice.after_additions(conn, spec, sinks)]
                 advice += [f"{spec.name}: WARNING: {each}" for each in takeover_overlap.overlaps(conn, spec)]
                 if any(each.widened for each in changes):

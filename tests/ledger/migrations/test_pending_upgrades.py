@@ -29,7 +29,7 @@ def first(ledger):
 
 
 @pytest.mark.slow(except_first=True)
-@pytest.mark.parametrize("time", ["2026-03-01T23:00:00+00:00", "2026-03-02T05:00:00+00:00"])
+@pytest.mark.parametrize("time", ["2026-03-01T23:00+00:00", "2026-03-01T12:00+00:00", "2026-03-02T11:00+00:00"])
 def test_a_cutoff_gets_its_local_day(ledger, time):
     start(ledger, SPEC, Log(), "a")
     cutoff = json.dumps({"column": "at", "time": time})
@@ -47,6 +47,19 @@ def test_assumed_imports_become_the_transactions_own(ledger, own, assumed, expec
     change = "with v as (update ratchet.code_versions set imports_hash = :assumed) "
     upgrade_after(ledger, f"{change}update ratchet.transactions set imports_hash = :own", own=own, assumed=assumed)  # noqa: S608
     assert first(ledger).imports_hash == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("decoder", "state"), [(3, "ABORTED"), (4, "PREPARED")])
+def test_a_prepared_replay_of_a_lenient_decoders_result_is_checked_again(ledger, decoder, state):
+    for clears in (0, 1):
+        begun = start(ledger, SPEC, Log(), "a", clears)
+        prepare(ledger, SPEC, begun)
+        if not clears:
+            commit(ledger, SPEC, begun.claim)
+    upgrade_after(ledger, "update ratchet.transactions set decoder_version = :v where revision = 0", v=decoder)
+    with ledger.snapshot() as conn:
+        assert read_transaction(conn, SPEC.name, 1, 1).state == state
 
 
 def test_a_marked_pipeline_waits_for_a_migration_with_its_spec(ledger):

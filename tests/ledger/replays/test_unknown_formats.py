@@ -3,10 +3,11 @@
 import pytest
 
 from ratchet import Append, Json, Pipeline, Route, Topic
-from ratchet.errors import ReplayLoss
+from ratchet.errors import NotRevisable, ReplayLoss
 from ratchet.operate.replays import replay
 from ratchet.testing import Record
 from tests.formats.lines import Lines
+from tests.ledger.erasure.sandbox import ErasingSandbox
 
 from . import test_losses
 from .test_losses import column, refusal, shop
@@ -25,7 +26,7 @@ def test_a_replay_needs_consent_once(loaded):
     box = loaded(shop(Json("id int, v int")), RECORDS)
     forget_formats(box)
     box.deploy(shop(Json("id int, v bigint")))
-    refusal(box, f"{UNKNOWN}.*`ratchet replay shop --from 1 --accept-loss .*--stale --accept-loss")
+    refusal(box, f"{UNKNOWN}.*`ratchet replay shop --from 1 --accept-loss .*--to")
     box.replay(1, accept_loss=True)
     assert column(box, "id") == [1, 2]
     box.deploy(shop(Json("id int, v bigint, w int")))
@@ -58,6 +59,21 @@ def test_a_release_needs_consent(loaded):
     assert column(box, "id") == [1]
     box.release(1, accept_loss=True)
     assert column(box, "id") == [1, 2]
+
+
+@pytest.mark.slow
+def test_an_erasure_changes_nothing_until_the_replay_has_run(postgres):
+    with ErasingSandbox(shop(Json("id int"), keep_records="forever"), postgres.ledger_url) as box:
+        box.commit(RECORDS)
+        forget_formats(box)
+        box.deploy(shop(Json("id int, w int"), keep_records="forever"))
+        with pytest.raises(NotRevisable, match="nothing was erased.*replay shop --from 1 --to 1 --accept-loss"):
+            box.erase_records(id=1)
+        box.replay(1, accept_loss=True)
+        assert column(box, "id") == [1, 2]
+        box.erase_records(id=1)
+        box.commit()
+        assert column(box, "id") == [2]
 
 
 @pytest.mark.slow

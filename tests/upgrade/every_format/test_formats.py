@@ -82,7 +82,7 @@ def test_upgrade(number, deployment, spark_connect, kafka_properties, monkeypatc
     tables = [table for table in deployment.query(TABLES) if number > 1 or table[0] == "public"]
     before = rows_of(deployment, tables)
 
-    ratchet("migrate")
+    assert ("`ratchet repair shop`" in ratchet("migrate")) == (number in (2, 3))
     after = rows_of(deployment, tables)
     assert {table: rows - after[table] for table, rows in before.items() if rows - after[table]} == {}
     assert deployment.query(STATES) == [*committed, (3, 0, "PREPARED" if number > 1 else "ABORTED")]

@@ -92,9 +92,10 @@ def test_migrate_refuses_a_pipeline_whose_records_would_be_dead_letters(old, mon
     old.run_release(FORMAT_3, "rare")
     monkeypatch.setattr(decoders, "SAMPLE", 2)
     old.send("cased", 2, "V")
-    for name in ("dated", "expired"):
-        old.send(name, 2, created=19002)
+    old.send("dated", 2, created=19002)
     old.admin.delete_records({TopicPartition("keys_expired", 0): 1})
+    assert "no record of topic keys_expired left" in old.refusals("--dry-run")["expired"]
+    old.send("expired", 2, created=19002)
 
     refused = old.refusals("--dry-run")
     assert refused.keys() == {"cased", "dated", "expired"}

@@ -29,7 +29,7 @@ from ratchet.operate.deletion.coverage import Coverage, classify
 from ratchet.operate.deletion.erase import MOVE, Erased, describe_copies
 from ratchet.operate.deletion.record_conditions import Conditions
 from ratchet.operate.deletion.record_copies import AFTER_COPY, copies_after
-from ratchet.operate.deletion.record_formats import sources_of
+from ratchet.operate.deletion.record_formats import check_formats, sources_of
 from ratchet.operate.deletion.record_search import Search
 from ratchet.operate.deletion.remaining_copies import KEPT_RECORDS
 from ratchet.operate.deletion.shortfalls import Shortfalls
@@ -77,8 +77,8 @@ def erase_records(
     Raises:
         SettingsError: A condition or the reason is invalid, or the spec is not migrated.
         IllegalMove: The match is ambiguous, or a record also has other customers' rows.
-        NotRevisable: A replay has an obstacle that the operator can remove, or could clear a removed column or
-            restore a deleted row.
+        NotRevisable: A replay has an obstacle that the operator can remove, could clear a removed column or
+            restore a deleted row, or cannot be checked for lost values.
         KeptRecordsDamaged: A transaction could not be searched.
     """
     with ledger.snapshot() as conn:
@@ -98,6 +98,7 @@ def erase_records(
         check.keep_needed_deletions()
         coverage = _coverage(conn, search)
         findings = check.findings(coverage)
+        check_formats(conn, spec, coverage.to_queue, endpoints)
         _check_columns(spec.name, check.cleared_columns())
         _check_deletions(spec.name, Txids.of(txid for each in findings for txid in check.unlisted_reverts(each)))
         plan = _plan(conn, search, tuple(key), coverage, findings)

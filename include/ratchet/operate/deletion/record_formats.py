@@ -5,14 +5,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import product
 
 from sqlalchemy import Connection, func, select
 
-from ratchet.errors import SettingsError
+from ratchet.errors import NotRevisable, SettingsError
 from ratchet.formats.debezium import Debezium
 from ratchet.formats.mapping import FormatMapping, Relation
 from ratchet.ledger.baseline import Commit
@@ -25,6 +25,8 @@ from ratchet.protocol.versions import code_versions
 from ratchet.spec.columns import FieldPath
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic
+from ratchet.values.spans import spans
+from ratchet.values.txids import Txids
 
 
 @dataclass
@@ -54,6 +56,22 @@ def sources_of(conn: Connection, spec: Pipeline, line: Line, connections: Collec
             if source := commit.source(name, spec.routes[0].source.model_copy(update={"name": name}), connections):
                 sources.setdefault(name, source)
     return sources
+
+
+def check_formats(conn: Connection, spec: Pipeline, txids: Iterable[int], connections: Collection[str]) -> None:
+    """Raise NotRevisable if an erasure's replay of these transactions would stop at an unknown format."""
+    unknown = Txids.of(
+        txid
+        for txid in txids
+        if (baseline := code_versions.baseline(conn, spec, txid, 0))
+        and any(commit.is_unknown(each.source, connections) for commit in baseline.commits for each in spec.branches)
+    )
+    if unknown:
+        raise NotRevisable(
+            f"{spec.name}: nothing was erased, because the format that loaded {spans(unknown)} is unknown. Preview and "
+            f"run `ratchet replay {spec.name} --from {unknown.first} --to {unknown.last} --accept-loss --reason …`, "
+            "and repeat the command when it has committed."
+        )
 
 
 def readings_of(

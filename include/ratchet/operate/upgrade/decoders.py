@@ -57,15 +57,20 @@ def check(conn: Connection, spec: Pipeline, line: Line, servers: Callable[[Pipel
     version = conn.scalar(select(t.decoder_version).where(*loads).order_by(t.txid.desc()).limit(1)) or _STRICT_VERSION
     if version == _STRICT_VERSION or (version > _STRICT_VERSION and known is not None):
         return
-    errors = _sample_errors(conn, spec, line, servers)
+    errors, expired = _sample(conn, spec, line, servers)
     if keys := [error for error in errors if UNDECLARED in error]:
         problem = f"{keys[0]}. {_KEY_REMEDY}" if spec.private else keys[0]
         raise NotMigrated(f"this version rejects {counted(len(keys), 'sampled record')}: {problem}")
-    errors = [error for error in errors if _OTHER_CASE in error]
-    if errors and not any(isinstance(gate, MaxDeadLetters) for gate in spec.gates):
+    if any(isinstance(gate, MaxDeadLetters) for gate in spec.gates):
+        return
+    consent = "let such records become dead letters with gates=[MaxDeadLetters(…)]"
+    if errors := [error for error in errors if _OTHER_CASE in error]:
+        count = counted(len(errors), "sampled record")
+        raise NotMigrated(f"this version rejects {count}: {errors[0]}. Correct the spec, or {consent}")
+    if expired:
         raise NotMigrated(
-            f"this version rejects {counted(len(errors), 'sampled record')}: {errors[0]}. Correct the spec, or accept "
-            "the dead letters with gates=[MaxDeadLetters(…)]"
+            f"Kafka has no record of topic {min(expired)} left to check for undeclared key fields, or fields in "
+            f"another case, which this version rejects. Migrate again when one has arrived, or {consent}"
         )
 
 
@@ -80,10 +85,10 @@ def _unlisted(source: Topic, by_topic: dict[str, list[str]]) -> Iterator[str]:
             yield name
 
 
-def _sample_errors(
+def _sample(
     conn: Connection, spec: Pipeline, line: Line, servers_of: Callable[[Pipeline], Servers] | None
-) -> list[str]:
-    """Decode the last committed records and the next ones, and return their errors."""
+) -> tuple[list[str], set[str]]:
+    """Decode the last committed records and the next ones. Return their errors, and the topics that have expired."""
     problem, remedy = "its upgrade must read a sample of records from Kafka", f"`ratchet migrate {spec.name}`"
     if servers_of is None:
         raise NotMigrated(f"{problem}. Run {remedy}")
@@ -103,13 +108,15 @@ def _sample_errors(
                 sample.append(offsets.range(number, max(first, middle - share), min(stable, middle + share)))
             origins = {name: Origin(0, each, spec.source.compacted) for name, each in offsets.topics.ids.items()}
             intake = replace(Intake.of(spec, offsets.topics, servers, None), was_committed=True)
-            return kafka.read_records(  # pyright: ignore[reportUnknownMemberType]: pyarrow is untyped
+            errors = kafka.read_records(  # pyright: ignore[reportUnknownMemberType]: pyarrow is untyped
                 [*filter(len, sample)], origins, spec.source.reader, partial(_errors, intake)
             )
     except RatchetError as error:
         raise NotMigrated(f"{problem}: {clause(str(error))}. Then repeat {remedy}") from error
     finally:
         be_quick(conn)
+    loaded = {part.topic for part in sample if part.until_offset}
+    return errors, loaded - {part.topic for part in sample if len(part)}
 
 
 def _errors(intake: Any, batches: Any) -> list[str]:

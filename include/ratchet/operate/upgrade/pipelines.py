@@ -11,6 +11,7 @@ from contextlib import suppress
 
 from sqlalchemy import Connection, func, update
 
+from ratchet.destinations.delta_lake import DeltaLake
 from ratchet.errors import SpecError
 from ratchet.ledger.schema import pipelines, transactions
 from ratchet.ledger.transactions import read_line
@@ -29,11 +30,14 @@ def check(conn: Connection, spec: Pipeline, servers: Callable[[Pipeline], Server
         decoders.check(conn, spec, line, servers)
 
 
-def complete(conn: Connection, spec: Pipeline) -> None:
-    """Store what earlier releases did not record about the deployed code, and let the pipeline run."""
+def complete(conn: Connection, spec: Pipeline) -> list[str]:
+    """Store what earlier releases did not record about the deployed code, let the pipeline run, and return advice."""
     _record_code(conn, spec)
     is_pending = pipelines.c.pipeline == spec.name, pipelines.c.upgrade_pending
-    conn.execute(update(pipelines).where(*is_pending).values(upgrade_pending=False, key_exemption=None))
+    cleared = conn.execute(update(pipelines).where(*is_pending).values(upgrade_pending=False, key_exemption=None))
+    if cleared.rowcount and any(isinstance(each, DeltaLake) for sink in spec.sinks for each in sink.destinations):
+        return [f"{spec.name}: run `ratchet repair {spec.name}`, because filters can miss its older Delta Lake rows"]
+    return []
 
 
 def _record_code(conn: Connection, spec: Pipeline) -> None:

@@ -9,12 +9,15 @@ from pathlib import Path
 
 from alembic import command
 from alembic.config import Config
-from sqlalchemy import Connection, select, text, update
+from sqlalchemy import ColumnElement, Connection, exists, select, text, true, update
 
 from ratchet.ledger import migrations
 from ratchet.ledger.database.replication import set_missing_identities
 from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
-from ratchet.ledger.schema import SCHEMA, metadata, prunes
+from ratchet.ledger.rows import Transaction
+from ratchet.ledger.schema import SCHEMA, metadata, prunes, transactions
+from ratchet.ledger.states import State
+from ratchet.ledger.transactions import is_in, is_unfinished, move
 from ratchet.operate.deletion.prune import border_after
 from ratchet.operate.roles import APPEND_ONLY, HIDDEN_FROM_READERS, RIGHTS, check_owner
 from ratchet.operate.upgrade.format1 import ledger as format1
@@ -35,14 +38,29 @@ def upgrade_schema(conn: Connection, before: str | None, who: str, say: Callable
     if before == FORMAT_1:
         format1.convert(conn, partial(command.upgrade, config, BASELINE), say)
     pending = REVISIONS[REVISIONS.index(BASELINE if before == FORMAT_1 else before) + 1 :]
-    with _inheriting_privileges(conn):
+    with inheriting_privileges(conn):
         for number, revision in enumerate(pending, 1):
             say(f"ledger: applying revision {revision} ({number} of {len(pending)})")
             set_missing_identities(conn)
             command.upgrade(config, revision)
     if before == FORMAT_1:
-        format1.abort_unfinished(conn, who, say)
+        # The conversion has dropped their staging tables.
+        _abort(conn, true(), "the ledger was upgraded from format 1", who, say)
+        conn.execute(update(transactions).where(is_unfinished()).values(claim_ended=True))
+    elif "0028_pending_upgrades" in pending:
+        # Earlier releases let such a replay turn loaded records into dead letters.
+        t, old = transactions.c, transactions.alias().c
+        is_lenient = exists().where(old.pipeline == t.pipeline, old.txid == t.txid, old.decoder_version < 4)
+        _abort(conn, (t.revision > 0) & t.releases.is_(None) & is_lenient, "the replay must be checked again", who, say)
     _correct_prune_borders(conn)
+
+
+def _abort(conn: Connection, which: ColumnElement[bool], why: str, who: str, say: Callable[[str], None]) -> None:
+    """Let the next runs process unfinished work again. This counts no failure, and lifts no halt."""
+    query = select(transactions).where(is_in(State.OPEN, State.PREPARED), which).order_by(*transactions.primary_key)
+    for row in Transaction.all(conn.execute(query)):
+        say(f"{row.pipeline}: {row} is {row.state}; its records must be read from Kafka again")
+        move(conn, row, State.ABORTED, who=who, why=why, reason=row.reason or why)
 
 
 def _correct_prune_borders(conn: Connection) -> None:
@@ -54,7 +72,7 @@ def _correct_prune_borders(conn: Connection) -> None:
 
 
 @contextmanager
-def _inheriting_privileges(conn: Connection) -> Generator[None]:
+def inheriting_privileges(conn: Connection) -> Generator[None]:
     """Grant access to the tables that the block creates, so that an upgrade needs no role options.
 
     A role counts as a reader only if it could read the whole ledger before.

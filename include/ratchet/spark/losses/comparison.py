@@ -6,7 +6,7 @@ Records are decoded a second time only if a change of the declaration, a rejecti
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import cache
 
 import pyarrow as pa
@@ -55,21 +55,17 @@ class Comparison:
         self._work, self._topic, self._dead_letters = work, topic, dead_letters
         usage = Usage.of(baseline.commits, sinks, has_transform=has_transform)
 
-        def changes_since(commit: Commit) -> Changes | None:
-            if (source := commit.source(topic.title, topic, connections)) is None:
-                return None
-            renames = commit.renames([sink.name for sink in sinks])
-            return Changes(FormatMapping(source, topic, renames, has_transform=has_transform), usage, unused)
+        def changes_since(commits: Sequence[Commit]) -> Iterator[Changes]:
+            for commit in commits:
+                if source := commit.source(topic.title, topic, connections):
+                    renames = commit.renames([sink.name for sink in sinks])
+                    yield Changes(FormatMapping(source, topic, renames, has_transform=has_transform), usage, unused)
 
-        visible, replaced = (
-            [changes_since(commit) for commit in commits if commit.had_route(topic)]
-            for commits in (baseline.commits, baseline.replaced)
-        )
-        self._is_visible_unknown, self._is_any_unknown = None in visible, None in (*visible, *replaced)
-        self._earlier = [*filter(None, visible)]
-        self._recovered = [
-            RecoveredRecords(each, dead_letters, lenient_envelope) for each in filter(None, (*visible, *replaced))
-        ]
+        every = (*baseline.commits, *baseline.replaced)
+        self._is_visible_unknown = any(commit.is_unknown(topic, connections) for commit in baseline.commits)
+        self._is_any_unknown = any(commit.is_unknown(topic, connections) for commit in every)
+        self._earlier = [*changes_since(baseline.commits)]
+        self._recovered = [RecoveredRecords(each, dead_letters, lenient_envelope) for each in changes_since(every)]
         self._earlier_envelope = cache(lambda index: envelope(self._earlier[index].mapping.earlier))
         self._current_envelope = cache(lambda: envelope(topic))
 

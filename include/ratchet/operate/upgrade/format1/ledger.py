@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import LiteralString
 
-from sqlalchemy import Connection, select, update
+from sqlalchemy import Connection
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger.rows import Transaction
-from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA, transactions
-from ratchet.ledger.states import State
-from ratchet.ledger.transactions import is_in, is_unfinished, move
+from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.operate.roles import APPEND_ONLY, RIGHTS
 from ratchet.operate.upgrade.format1 import checksums
 from ratchet.operate.upgrade.format1.replacement import (
@@ -129,19 +126,6 @@ def convert(conn: Connection, create_baseline: Callable[[], None], say: Callable
 def pipeline_roles(conn: Connection) -> set[str | None]:
     """Return the roles other than the owner that may begin transactions."""
     return grantees(conn, (SCHEMA, "transactions"), "INSERT")
-
-
-def abort_unfinished(conn: Connection, who: str, say: Callable[[str], None]) -> None:
-    """Abort the transactions whose staging tables `convert` dropped, so that the next runs process them again.
-
-    This counts no failure, and a halted transaction stays halted. The ledger must be at the current revision.
-    """
-    why = "the ledger was upgraded from format 1"
-    staged = select(transactions).where(is_in(State.OPEN, State.PREPARED)).order_by(*transactions.primary_key)
-    for row in Transaction.all(conn.execute(staged)):
-        say(f"{row.pipeline}: {row} is {row.state}; its records must be read from Kafka again")
-        move(conn, row, State.ABORTED, who=who, why=why, reason=row.reason or why)
-    conn.execute(update(transactions).where(is_unfinished()).values(claim_ended=True))
 
 
 def _copy(conn: Connection, table: Replacement) -> None:
