@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import nullcontext
+from contextlib import nullcontext, redirect_stdout
 from datetime import datetime
+from io import StringIO
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -27,6 +28,7 @@ from ratchet.transforms.result import (
     other_type,
     raised,
 )
+from ratchet.transforms.table_deletions import TableDeletions
 from ratchet.values.arrow import arrow_type, repeated
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.masking import Masker
@@ -73,7 +75,12 @@ class TableTransform:
         given = {sink.name: self._rows(sink, result[sink.name]) for sink in declared}
         if DEAD_LETTERS in result and result[DEAD_LETTERS].num_rows:
             given[DEAD_LETTERS] = self._rows(letters, _letters(spec, result[DEAD_LETTERS], records, mask))
-        return given
+        return TableDeletions(spec, self._probe, self._rows).apply(records, given)
+
+    def _probe(self, records: pa.Table) -> dict[str, pa.Table]:
+        assert self._function is not None
+        with provided(self._spec, self._endpoints), redirect_stdout(StringIO()):
+            return check_names(self._spec, self._function(records), pa.Table, "Table")
 
     def _rows(self, sink: Sink, table: pa.Table) -> pa.Table:
         names = table.column_names

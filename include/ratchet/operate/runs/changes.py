@@ -21,6 +21,7 @@ from ratchet.protocol.revisions.applied import voted
 from ratchet.protocol.revisions.repair import is_repair
 from ratchet.protocol.revisions.resends import describe_unsent
 from ratchet.protocol.sink_gaps import describe_skipped
+from ratchet.protocol.versions import code_versions
 from ratchet.protocol.versions.code_versions import same_code
 from ratchet.sinks.first import First
 from ratchet.sinks.lookup import sinks_of
@@ -86,7 +87,7 @@ def describe_same_code(conn: Connection, spec: Pipeline, txids: Sequence[int], s
     rows = Transaction.all(conn.execute(query))
     new = {row.txid: row for row in rows}
     old = {row.txid: row for row in rows if row.committed_at and row.committed_at < since}
-    comparable = (row for row in old.values() if row.decoder_version >= spec.source.corrected_in)
+    comparable = (row for row in old.values() if row.decoder_version >= code_versions.corrected_in(spec))
     if not (same := [row.txid for row in comparable if same_code(conn, row, new[row.txid])]):
         return []
     return [

@@ -53,7 +53,7 @@ def up_to_date(
         .order_by(c.revision)
     )
     newest = {row.txid: row for row in conn.execute(query)}
-    decoder = spec.source.corrected_in
+    decoder = code_versions.corrected_in(spec)
     return {
         txid
         for txid, row in newest.items()

@@ -60,7 +60,7 @@ def summaries(
         return {}
     c, incomplete = transactions.c, sink_gaps.missing_txids(conn, spec, line, with_accepted=with_accepted)
     has_other_code = ~code_versions.is_current(spec)
-    is_outdated = has_other_code | (c.decoder_version < spec.source.corrected_in)
+    is_outdated = has_other_code | (c.decoder_version < code_versions.corrected_in(spec))
     committed = c.pipeline == spec.name, is_selected(c.txid, txids), c.state == State.COMMITTED
     if only_stale and not incomplete and not conn.scalar(select(func.count()).where(*committed, is_outdated)):
         return {}

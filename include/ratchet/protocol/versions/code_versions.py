@@ -24,11 +24,27 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.schema import renames
 from ratchet.spec import code
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.spec.sql import Sql
+from ratchet.spec.statement import statement_of
 from ratchet.spec.stored_formats import to_json
 
 _MIXED = "mixed"
 """A part of the `imports_hash` of an epoch whose slices may have run different versions."""
 _SEPARATOR, _PARTS = ":", 3
+
+
+def corrected_in(spec: Pipeline) -> int:
+    """Return the last DECODER_VERSION that corrected this spec's results. Those of older versions are stale."""
+    # Version 6 deletes the keys whose changes a transform drops.
+    return max(spec.source.corrected_in, 6 if any(map(_may_drop_changes, spec.branches)) else 1)
+
+
+def _may_drop_changes(spec: Pipeline) -> bool:
+    upserts = [sink for sink in spec.sinks if sink.takes_deletions] if spec.transform and spec.source.deletes else []
+    if not isinstance(spec.transform, Sql):
+        return bool(upserts)
+    statements = (statement_of(spec.transform.statements[sink.name]) for sink in upserts)
+    return any(statement.condition or statement.makes_rows for statement in statements)
 
 
 def imports_hash(spec: Pipeline) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from datetime import datetime
+from functools import partial
 
 from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame
@@ -14,6 +15,7 @@ from ratchet.ledger.work import SinkVote, SliceWork
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.writer import Into, Written, vote_for
 from ratchet.spark.batch_limits import MAX_ROW_BYTES, batch_limits
+from ratchet.spark.execution.frame_deletions import FrameDeletions
 from ratchet.spark.execution.intake import Intake
 from ratchet.spark.execution.record_cache import RECORD_GUARD, record_cache
 from ratchet.spark.execution.screening import reject
@@ -98,7 +100,9 @@ def apply_transform(
     spec: Pipeline, txn_time: datetime, good: DataFrame, *, numbered: bool = True
 ) -> dict[str, DataFrame]:
     """Add `_txn_time` to valid records and transform them. See `run_statements` for `numbered`."""
-    result = _call_transform(spec, good.withColumn("_txn_time", F.lit(txn_time)), numbered)
+    records = good.withColumn("_txn_time", F.lit(txn_time))
+    result = _call_transform(spec, records, numbered)
+    result = FrameDeletions(spec, records, partial(_call_transform, spec, numbered=False)).apply(result)
     position, letters = ["_partition", "_offset"], result.get(DEAD_LETTERS)
     if letters is None or not spec.source.value.may_give_several_rows:
         return result

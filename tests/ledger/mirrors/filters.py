@@ -1,0 +1,95 @@
+"""Transforms of a table of orders, in the styles that users write."""
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+KEPT = ["id", "status", "amount", "_deleted", "_partition", "_offset"]
+
+
+def is_open(records):
+    return pc.equal(records["status"], "open")
+
+
+def open_orders(records: pa.Table):
+    return {"orders": records.filter(is_open(records))}
+
+
+def rebuilt(records: pa.Table):
+    rows = records.filter(is_open(records))
+    return {"orders": pa.table({**{name: rows[name] for name in KEPT}, "amount": pc.add(rows["amount"], 0)})}
+
+
+def open_or_deleted(records: pa.Table):
+    return {"orders": records.filter(pc.or_kleene(records["_deleted"], is_open(records)))}
+
+
+def in_python(records: pa.Table):
+    rows = records.select(KEPT)
+    kept = [row for row in rows.to_pylist() if row["_deleted"] or row["status"] == "open"]
+    return {"orders": pa.Table.from_pylist(kept, rows.schema)}
+
+
+def archive(records: pa.Table):
+    return {"orders": records.filter(pc.and_kleene(pc.invert(records["_deleted"]), is_open(records)))}
+
+
+def in_pandas(records: pa.Table):
+    frame = records.select(KEPT).to_pandas()
+    return {"orders": pa.Table.from_pandas(frame[frame.status == "open"], records.select(KEPT).schema)}
+
+
+def archive_in_pandas(records: pa.Table):
+    frame = records.select(KEPT).to_pandas()
+    frame = frame[
+        [not deleted and status == "open" for deleted, status in zip(frame._deleted, frame.status, strict=True)]
+    ]
+    return {"orders": pa.Table.from_pandas(frame, records.select(KEPT).schema)}
+
+
+def filter_in_python(records: pa.Table):
+    rows = records.select(KEPT)
+    return {"orders": pa.Table.from_pylist([row for row in rows.to_pylist() if row["status"] == "open"], rows.schema)}
+
+
+def other_key(records: pa.Table):
+    rows = records.filter(is_open(records))
+    return {"orders": rows.drop_columns("id").append_column("id", pc.add(rows["id"], 1))}
+
+
+def other_key_marked(records: pa.Table):
+    deleted = pc.or_kleene(records["_deleted"], pc.invert(is_open(records)))
+    rows = records.drop_columns(["id", "_deleted"]).append_column("id", pc.add(records["id"], 1))
+    return {"orders": rows.append_column("_deleted", deleted)}
+
+
+def no_snapshots(records: pa.Table):
+    return {"orders": records.filter(pc.not_equal(records["op"], "r"))}
+
+
+def skips_an_offset(records: pa.Table):
+    return {"orders": records.filter(pc.not_equal(records["_offset"], 1))}
+
+
+def sums(records: pa.Table):
+    return {"sums": records}
+
+
+def sums_of_events(records: pa.Table):
+    return {"sums": records.filter(pc.invert(records["_deleted"]))}
+
+
+def open_frames(records):
+    return {"orders": records.where("status = 'open'")}
+
+
+def joined(records):
+    wanted = records.sparkSession.createDataFrame([("open",)], "status string")
+    return {"orders": records.join(wanted, "status")}
+
+
+def archive_frames(records):
+    return {"orders": records.where(~records["_deleted"]).where("status = 'open'")}
+
+
+def sum_frames(records):
+    return {"sums": records}
