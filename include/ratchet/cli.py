@@ -235,7 +235,7 @@ def void(
 
 @app.command(
     name="accept-loss",
-    help="Continue after Kafka deleted unprocessed records, or after a topic was recreated or truncated.",
+    help="Continue after Kafka lost records, a topic was recreated or truncated, or a change was rejected.",
 )
 def accept_loss(
     name: Annotated[str, NAME],

@@ -439,6 +439,18 @@ EXPLAINED = (
         ),
     ),
     Explanation(
+        errors.UnappliedChange,
+        "A change cannot be applied to an `Upsert`.",
+        "The record named in the message changes or deletes a source row, but it was rejected, and no later record "
+        "of its transaction replaces the row. The sink would keep the old row.",
+        "the slice is rejected and nothing is committed; the pipeline halts after `max_failures` runs",
+        (
+            "Correct the spec as the message says, deploy it, and run `ratchet retry NAME` if the pipeline is halted.",
+            "If no spec can read a rejected record, run `ratchet accept-loss NAME --reason …` to keep it as a dead "
+            "letter, and then have the source send the row again.",
+        ),
+    ),
+    Explanation(
         errors.DestinationUnreachable,
         "A destination is unreachable.",
         "A destination does not respond when a commit task or maintenance delivers committed rows.",

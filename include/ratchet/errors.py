@@ -193,6 +193,12 @@ class BadRow(TransformError):
     code = "RAT-508"
 
 
+class UnappliedChange(BadRow):
+    """A change of a source row cannot be applied, so an Upsert would keep the old row; follow the message."""
+
+    code = "RAT-509"
+
+
 class EngineLost(RatchetError):
     """Spark, one of its workers or the connection to it went away; nothing was voted, the slice is tried again."""
 

@@ -5,7 +5,8 @@ from contextlib import nullcontext
 import pytest
 from playwright.sync_api import expect
 
-from ratchet.testing import Record, Sandbox
+from ratchet.testing import Record
+from tests.ledger.mirrors.remedies import AcceptingSandbox
 
 from .browsing import axe_of, settled, shot
 
@@ -29,7 +30,7 @@ def test_differences_from_the_source(open_, as_, ledger, more, monkeypatch):
     monkeypatch.setattr("ratchet.testing.sandbox._database", nullcontext)
     (more / "copies.py").write_text(MODULE)
     exec(MODULE, namespace := {})
-    with Sandbox(namespace["PIPELINE"], ledger.url) as box:
+    with AcceptingSandbox(namespace["PIPELINE"], ledger.url) as box:
         box.commit([event("orders", "c", 1), event("items", "c", 1)])
         box.commit([event("orders", "t"), event("items", "r", 2, snapshot="last", lsn=7)])
         page = settled(open_("/ratchet/#/"))

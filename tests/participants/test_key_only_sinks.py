@@ -1,6 +1,7 @@
 """Upsert and First without columns besides their key."""
 
 import json
+from contextlib import suppress
 from datetime import timedelta
 
 import psycopg
@@ -20,6 +21,7 @@ from ratchet import (
     Topic,
     Upsert,
 )
+from ratchet.errors import UnappliedChange
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.compact import compact
 from ratchet.testing import Endpoint, Record, run
@@ -115,7 +117,10 @@ def test_a_table_of_keys_is_replayed_delivered_and_verified(request, sandbox, st
         assert sorted(tuples(box, QUERY)) == sorted(delivered()) == sorted(expected)
         assert box.verify() == []
 
-    box.commit([event(1, "x"), event(1, "é"), event("bad", "x"), event(2, "x")])
+    with suppress(UnappliedChange):
+        box.commit([event(1, "x"), event(1, "é"), event("bad", "x"), event(2, "x")])
+    if kind is Upsert:
+        box.accept_loss()
     box.commit([event(1, "x"), event(2, "x", "d")])
     kept = [(1, "x")] if kind is Upsert else [(1, "x"), (2, "x")]
     check(*kept, (1, "é"))

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from datetime import timedelta
-from functools import reduce
+from functools import partial, reduce
 
 import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
@@ -20,7 +20,7 @@ from ratchet.ledger.database import iam
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote, counted
 from ratchet.logs import get_logger, progress_step
-from ratchet.protocol import direct
+from ratchet.protocol import direct, rejected_changes
 from ratchet.protocol.planning.sizing import MEASURE_FROM
 from ratchet.protocol.revisions.eligibility import retention_advice
 from ratchet.sinks.lookup import sink_of, sinks_of
@@ -32,6 +32,7 @@ from ratchet.source.client_pool import ClientPool
 from ratchet.source.kafka import Kafka
 from ratchet.source.letters import letters_of
 from ratchet.source.offsets import KnownLogs
+from ratchet.source.port import Origin
 from ratchet.spark.cores import cores_of
 from ratchet.spark.execution import frame_lane, worker_lane
 from ratchet.spark.execution.decode import decode, valid_rows
@@ -116,6 +117,7 @@ def run_slice(
             reached = _reached(spec, work, tally, client, servers)
             # Step 4
             kept_tombstones = _check_topic(spec, work, client)
+            rejected_changes.check(spec, work, votes[DEAD_LETTERS], partial(_read, spec, work, client))
     report.check(work, tally.losses, tally.drift)
     return replace(
         vote_of(spec, work, votes, tally, _application_id(spark)),
@@ -242,6 +244,13 @@ def _checking_on_error(spec: Pipeline, work: SliceWork, client: Kafka | None) ->
     except RatchetError:
         _check_topic(spec, work, client)
         raise
+
+
+def _read(
+    spec: Pipeline, work: SliceWork, client: Kafka, ranges: Sequence[OffsetRange], consume: Callable[..., dict]
+) -> dict:
+    origins = {name: Origin(0, topic_id, spec.source.compacted) for name, topic_id in work.topics.ids.items()}
+    return client.read_records(ranges, origins, spec.source.reader, consume)
 
 
 def _is_to_be_read(work: SliceWork) -> bool:

@@ -28,11 +28,12 @@ from ratchet.ledger.work import Run, SliceWork, Tag, Vote, counted
 from ratchet.operate.delivery.optimize import optimize
 from ratchet.operate.migrate import migrate
 from ratchet.operate.periods import announcements, closing
+from ratchet.operate.rejected_changes import accept
 from ratchet.operate.replays import release, replay
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify
-from ratchet.protocol import direct, row_limits
+from ratchet.protocol import direct, rejected_changes, row_limits
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
@@ -49,7 +50,7 @@ from ratchet.spark.execution.tally import Tally
 from ratchet.spark.execution.vote import vote_of
 from ratchet.spark.losses import report
 from ratchet.spark.servers import Servers
-from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.routes import Route
 from ratchet.testing.records import Record, batch_of, topic_of
 from ratchet.testing.run import with_frames
@@ -159,6 +160,12 @@ class Sandbox:
         release.ask(self._ledger, self.spec, txid, txid, "", "a test", _WHO, late=late, accept_loss=accept_loss)
         self._run_all()
 
+    def accept_loss(self) -> None:
+        """Commit the rejected changes that have stopped a transaction as dead letters, like `ratchet accept-loss`."""
+        if accept(self._ledger, self.spec, "a test", _WHO) is None:
+            raise ValueError("No rejected change has stopped a transaction, so there is no loss to accept.")
+        self._run_all()
+
     def close_periods(self, now: datetime) -> dict[str, Any] | None:
         """Close the periods that are due at `now`, and return the `extra` of the asset event, if there is one."""
         if not (self.spec.close and now.tzinfo):
@@ -249,6 +256,7 @@ class Sandbox:
             path.write(iter([inputs]), tally, writer)
             report.check(work, tally.losses, tally.drift)
             votes = {name: vote_for([done] if done.rows else []) for name, done in writer.finish().items()}
+        rejected_changes.check(self.spec, work, votes[DEAD_LETTERS], lambda _, scan: scan([inputs]))
         return vote_of(self.spec, work, votes, tally, _WHO)
 
     def _topic(self, *_: object) -> TopicOffsets:

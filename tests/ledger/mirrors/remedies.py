@@ -5,7 +5,9 @@ import re
 from dataclasses import dataclass, field, replace
 
 from ratchet import Pipeline, Route
+from ratchet.errors import UnappliedChange
 from ratchet.spec.columns import parse_columns
+from ratchet.testing import Sandbox
 
 
 def changed(declaration, **fields):
@@ -65,3 +67,14 @@ class Remedies:
             case words:
                 assert words[:2] == ["move", "readers"], f"unknown step: {step}"
         return Route(changed(topic, key=key, value=value), sinks=[sink])
+
+
+class AcceptingSandbox(Sandbox):
+    """Commits rejected changes as dead letters, as an operator does with `ratchet accept-loss`."""
+
+    def commit(self, records=()):
+        try:
+            return super().commit(records)
+        except UnappliedChange:
+            self.accept_loss()
+            return super().commit()

@@ -1,0 +1,44 @@
+"""`ratchet accept-loss` for a load that rejected changes have stopped."""
+
+from __future__ import annotations
+
+from sqlalchemy import select, update
+
+from ratchet.errors import UnappliedChange
+from ratchet.ledger import history
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.rows import Transaction
+from ratchet.ledger.schema import transactions
+from ratchet.ledger.states import State
+from ratchet.ledger.transactions import is_row
+from ratchet.operate.decisions import lock
+from ratchet.operate.outcome import Move, Outcome
+from ratchet.protocol import halts
+from ratchet.protocol.failures import last_code
+from ratchet.protocol.rejected_changes import ACCEPTED
+from ratchet.spec.pipeline import Pipeline
+
+
+def accept(ledger: Ledger, spec: Pipeline, reason: str, who: str, *, dry_run: bool = False) -> Outcome | None:
+    """Let the first such transaction commit its rejected changes as dead letters, under the deployed code only.
+
+    Returns None if rejected changes have stopped no transaction.
+    """
+    c = transactions.c
+    aborted = select(transactions).where(c.pipeline == spec.name, c.revision == 0, c.state == State.ABORTED)
+    aborted = aborted.where(c.code_hash == spec.code_hash).order_by(c.txid).with_for_update()
+    with ledger.begin(dry_run=dry_run) as conn:
+        line = lock(conn, spec)
+        for row in Transaction.all(conn.execute(aborted)):
+            if last_code(conn, row) == UnappliedChange.code:
+                conn.execute(update(transactions).where(is_row(row)).values(**halts.LIFTED))
+                detail = {"why": reason, "accepted": row.reason, "code_hash": spec.code_hash}
+                history.record(conn, row, who=who, move=ACCEPTED, detail=detail)
+                message = (
+                    f"{'would accept' if dry_run else 'accepted'} that the rejected changes of {row} become dead "
+                    f"letters in the next run. Their rows stay out of date until they are released or sent again"
+                )
+                return Outcome(
+                    Move.ACCEPT_LOSS, spec.name, (), line.head, pause=line.pause, accepted=message, dry_run=dry_run
+                )
+    return None
