@@ -33,7 +33,6 @@ from ratchet.formats.projection import project
 from ratchet.spec.stored_formats import from_json, to_json
 from ratchet.testing import Record, run
 from ratchet.testing.records import batch_of
-from ratchet.values.sightings import Kind
 
 from .connect_records import array, change, plain, struct, temporal
 from .lines import Lines
@@ -207,14 +206,6 @@ def test_skipped_time_cannot_merge_keys_or_enter_a_strict_column():
         (KafkaConnect("v timestamp(seconds)", **LOCAL), {"v": 1772937000}),
     ):
         assert skipped in read(Topic("t", key=key, value=Json("x int")), Record({}, sent))
-
-
-def test_local_keys_that_differ_in_nanoseconds_collide():
-    topic = Topic("t", key=KafkaConnect("v timestamp(nanos)", **LOCAL), value=Json("x int"))
-    for second, collides in ((1, False), (2, True)):
-        batch = batch_of([Record({}, {"v": MILLIS * 10**6 + nanos}) for nanos in (1, second)])
-        signs = Envelope(topic, key_digits=True).open(batch).sightings
-        assert any(sign.kind is Kind.KEY_COLLISION for sign in signs) == collides
 
 
 def test_projection_keeps_the_options_of_a_header():

@@ -57,12 +57,13 @@ def out(tmp_path):
 @pytest.mark.parametrize("kind", SINKS)
 def test_replay_sends_only_changes(sandbox, out, kind):
     box = sandbox(spec_of(out.to, kind), deliver=True)
-    box.commit(rows(a=1, b=2, c=3, d=None))
+    unset = 0 if kind == "upsert" else None
+    box.commit(rows(a=1, b=2, c=3, d=unset))
     box.commit(rows(a=5, e=6))
     out.received()
     box.replay(1)
     assert out.received() == ""
-    box.replay(1, rows(a=1, b=-2, f=3, d=None))
+    box.replay(1, rows(a=1, b=-2, f=3, d=unset))
     assert out.received() == "b -c f"
     assert box.verify() == []
 

@@ -22,11 +22,11 @@ def pipeline(integer="smallint", decimal="decimal(6,2)", only=None, **options):
     columns = f"n {integer}, {amount}"
     sinks = [
         Append("events", columns=f"{key}, {columns}", indexes=["amount"]),
-        Upsert("latest", key=key, columns=columns, order="n"),
+        Upsert("latest", key=key, columns=f"{columns}, at timestamp", order="at"),
         First("earliest", key=f"{key} not null", columns=columns),
         Accumulate("totals", key=f"n {integer}", sum=amount, max=amount, count="rows"),
     ]
-    source = Topic("orders", key=key, value=Json(columns))
+    source = Topic("orders", key=key, value=Json(f"{columns}, at timestamp from _timestamp"))
     return Pipeline(name="orders", source=source, sinks=[s for s in sinks if only in (None, s.name)], **options)
 
 

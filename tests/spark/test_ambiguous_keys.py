@@ -49,18 +49,11 @@ def test_merged_rows_are_found_by_recomputing_and_separated_in_a_new_sink(rig, m
         assert conn.execute("select shard from repaired order by 1").fetchall() == [("east",), ("west",)]
 
 
-@pytest.mark.parametrize(
-    ("transform", "counted", "rejected"),
-    [
-        (None, 2, []),
-        (Sql(events="select event_id from records"), 2, []),
-        (Sql(events="select nullif(event_id, '') as event_id from records"), 0, [0, 2]),
-    ],
-)
-def test_empty_ids_are_counted_or_rejected_by_a_transform(rig, transform, counted, rejected):
+@pytest.mark.parametrize("transform", [None, Sql(events="select event_id from records")])
+def test_empty_ids_are_rejected(rig, transform):
     source, sink = Topic(rig.topic(), value=Json("event_id string")), First("events", key="event_id string")
     spec = Pipeline(name="p", source=source, transform=transform, sinks=[sink], on_bad_row="dead_letter")
     rig.send(source.name, *encoded({"event_id": each} for each in ("", "a", "")))
     (work,) = rig.begin(spec)
-    assert rig.run(spec, work).sinks["events"].empty_ids == counted
-    assert sorted(row["_offset"] for row in rig.written(work, DEAD_LETTERS)) == rejected
+    assert rig.run(spec, work).sinks["events"].rows == 1
+    assert sorted(row["_offset"] for row in rig.written(work, DEAD_LETTERS)) == [0, 2]

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 
 import sqlalchemy as sa
 
+from ratchet.checks.identity import Identity
 from ratchet.checks.not_null import NotNull
 from ratchet.checks.postgres_constraints import constraint_rules
 from ratchet.checks.postgres_sizes import IndexEntry, TableRow, fixed_size
@@ -18,6 +19,7 @@ from ratchet.sinks.declared_indexes import DECLARED
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, SENT
 from ratchet.spec.columns import Column
+from ratchet.spec.types import BINARY, STRING
 
 Layout = tuple[str | int, ...]
 _WIDTHS = {c.name: size[0] for c in (*SENT, DELETED) if (size := fixed_size(c.type))} | {"_topic": 24}
@@ -56,6 +58,9 @@ def sink_rules(sink: Sink, conn: sa.Connection | None = None) -> list[Rule]:
     rules = table_rules(
         columns, tables, indexes, required, deletions, conn, [relation_of(table) for table in sink.tables]
     )
+    nullable = tuple(name for name in sink.deletes_by if name not in required)
+    ids = tuple(c.name for c in sink.needed if sink.deduplicates_by == (c.name,) and c.type in (STRING, BINARY))
+    rules += [Identity(columns=nullable, ids=ids)] if nullable or ids else []
     # A deletion's other values never enter the table that users index.
     others = {column.name for column in columns} - set(sink.deletes_by) if sink.takes_deletions else set()
     return [

@@ -70,6 +70,8 @@ class DriftDetector:
         self._fields: dict[Path, _Occurrences] = {}
         self._settled: dict[Path, str] = {}
         """The declarations that were inferred from a large sample, which later batches reuse."""
+        self.undeclared = frozenset[str]()
+        """The names in the last report's sample, even in a private pipeline."""
 
     def watch(self, decoder: Decoder, declared: DeclaredFormat) -> Decoder:
         """Wrap a decoder so that its values are sampled, if it has `sample_rows` or `all_fields`."""
@@ -110,6 +112,7 @@ class DriftDetector:
         if not rows:
             return None
         paths = {name: path for path in fields if not self._is_ignored(name := format_path(path))}
+        self.undeclared = frozenset(paths)
         listed = {} if self._private else {name: paths[name] for name in sorted(paths)[:MAX_FIELDS]}
         undeclared = tuple(self._describe(listed, fields)) if listed else ()
         vanished = tuple(VanishedField(str(c.source), c.name, rows) for c in self._expected if c.name in decoded.beside)

@@ -25,7 +25,6 @@ from ratchet.formats.connect.producers import TRUNCATION
 from ratchet.formats.connect.signs import find_sightings
 from ratchet.formats.drift import DriftDetector
 from ratchet.formats.headers import last
-from ratchet.formats.key_digits import KeyDigits, KeyReader
 from ratchet.formats.key_fields import UNDECLARED
 from ratchet.formats.limit_checks import LimitChecks
 from ratchet.formats.measures import Counts, key_and_header_bytes, lengths
@@ -46,7 +45,7 @@ from ratchet.values.arrow import arrow_type
 from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.jsonb import canonical
-from ratchet.values.sightings import Kind, Sightings, Sign
+from ratchet.values.sightings import Sightings
 from ratchet.values.unfit import Unfit
 from ratchet.values.withheld import record_error
 
@@ -97,6 +96,7 @@ class Opened:
     cut: int
     drift: Drift | None = None
     sightings: Sightings | None = None
+    undeclared: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True)
@@ -121,7 +121,6 @@ class Envelope:
     - `place_of` maps a partition to its topic and Kafka partition.
     - `was_committed` disables the topic's limits.
     - `repeat_value` fills `_record.value` in every row of a record instead of only the first.
-    - `key_digits` adds the nanoseconds that keys lose to the sightings.
     - `date_zones` maps the columns that decide dates to the time zones of those dates.
     """
 
@@ -138,7 +137,6 @@ class Envelope:
         place_of: Callable[[int], tuple[str, int]] | None = None,
         was_committed: bool = False,
         repeat_value: bool = True,
-        key_digits: bool = False,
         date_zones: Mapping[str, str] = MappingProxyType({}),
     ):
         self._checks = None if was_committed else LimitChecks(topic, place_of or (lambda number: (topic.title, number)))
@@ -169,12 +167,6 @@ class Envelope:
             return Envelope(other, endpoints=endpoints, topics_of=topics_of, was_committed=True).open(batch).rows
 
         self._times = TimeChecks(topic, date_zones, rows_of)
-
-        def key_reader(other: Topic) -> KeyReader:
-            envelope = Envelope(other, endpoints=endpoints, topics_of=topics_of)
-            return lambda batch: envelope._key(batch).arrays
-
-        self._key_digits = KeyDigits(topic, key_reader) if key_digits else None
 
     def open(self, batch: pa.RecordBatch) -> Opened:
         """Decode a batch that has `_partition`, `_offset`, `_timestamp`, `_key`, `_value` and `_headers`."""
@@ -254,10 +246,6 @@ class Envelope:
         result = pa.RecordBatch.from_pydict(given)
         if self._checks:
             self._checks.check_nesting(result)
-        if self._key_digits:
-            sightings = (sightings or {}) | self._key_digits.sightings(batch, result, is_truncated=key.cut > 0)
-            if key.cut:
-                sightings.setdefault(Sign(Kind.SHORTENED_KEY), sightings[Sign(Kind.KEY_DIGITS)])
         drift = self._drift.report(decoded)
         if drift and (suspects := self._times.suspects(batch, result, parents)):
             drift = replace(drift, suspect_times=suspects)
@@ -270,6 +258,7 @@ class Envelope:
             decoded.cut + key.cut + parts.cut,
             drift,
             sightings,
+            self._drift.undeclared,
         )
 
     def _keyless(self, batch: pa.RecordBatch, parents: Rows, errors: Mapping[int, str]) -> set[int]:

@@ -82,6 +82,7 @@ class Line(_Row):
     sinks: Mapping[str, Any] = field(default_factory=dict[str, Any], kw_only=True)
     compacted_tables: Sequence[str] | None = field(default=None, kw_only=True)
     upgrade_pending: bool = field(default=False, kw_only=True)
+    field_history: Mapping[str, Any] | None = field(default=None, kw_only=True)
     head: int
     """Of the pipeline's row in `heads`; the other fields are those of its row in `pipelines`."""
 
@@ -337,6 +338,7 @@ class SliceRow(_Row):
     kept: Mapping[str, Any] | None = None
     event_times: Mapping[str, Any] | None = None
     sightings: list[Any] | None = None
+    field_history: dict[str, Any] | None = None
 
 
 @dataclass(frozen=True)

@@ -78,6 +78,11 @@ pipelines = Table(
         server_default="false",
         comment="the pipeline does not run until `ratchet migrate` has checked its spec",
     ),
+    Column(
+        "field_history",
+        JSONB(none_as_null=True),
+        comment="by topic, the declared fields that records have had, and digests of the undeclared ones",
+    ),
     CheckConstraint("num_nulls(paused_behind, paused_by, paused_why, paused_at) in (0, 4)", name="a_pause_is_whole"),
     CheckConstraint(
         "0 <= pruned and pruned <= merged and merged <= compacted and compacted <= last_txid", name="base_within_line"
@@ -308,6 +313,11 @@ slices = Table(
     Column("kept", JSONB(none_as_null=True), comment="{writers, records, bytes, checksum} of the records it kept"),
     Column("event_times", JSONB(none_as_null=True), comment="{column, definition, spans} of its records"),
     Column("sightings", JSONB(none_as_null=True), comment="its commit moves them to the table sightings"),
+    Column(
+        "field_history",
+        JSONB(none_as_null=True),
+        comment="what its records add to the pipeline's history of fields; null once committed",
+    ),
     CheckConstraint("(voted_at is null) = (sinks is null)", name="a_vote_has_its_sinks"),
     comment="the cut of an epoch into jobs, and their votes",
 )

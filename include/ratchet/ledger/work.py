@@ -11,6 +11,7 @@ from ratchet.ledger.records.manifest import Contents, Manifest
 from ratchet.ledger.row_limits import UNCHECKED, RowLimits
 from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import Topics, of_kafka
+from ratchet.values.field_history import History
 from ratchet.values.kept_schemas import KeptSchemas
 
 PART_OFFSETS = 250_000
@@ -170,8 +171,6 @@ class SinkVote:
     checksum: int
     manifests: tuple[str, ...] = ()
     """For a direct sink, the name and SHA-256 of each writer's manifest."""
-    empty_ids: int = field(default=0, compare=False)
-    """How many rows had an empty value in a column that identifies duplicates. It is logged and not stored."""
     deletions: tuple[str, ...] | None = None
     """An Upsert's `combined_deletions`, if they are recorded."""
 
@@ -226,6 +225,8 @@ class Vote:
     """The registry schemas that it fetched for kept records."""
     sightings: Sequence[object] = ()
     """What its change events show about their source tables, in the stored form."""
+    field_history: Mapping[str, object] | None = None
+    """What its records add to the history of their fields, in the stored form."""
     warnings: tuple[str, ...] = ()
     """The operations of a DataFrame transform whose results depend on the batch or the attempt."""
 
@@ -269,6 +270,8 @@ class SliceWork:
     schemas: KeptSchemas | None = None
     """The registry schemas of kept records."""
     sink_starts: SinkOffsets = field(default_factory=dict[str, Mapping[int, int]])
+    field_history: Mapping[str, History] | None = None
+    """The fields of each topic's committed records, if the slice loads new ones."""
 
     @property
     def reads_kafka(self) -> bool:

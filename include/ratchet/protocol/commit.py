@@ -39,7 +39,7 @@ from ratchet.ledger.transactions import (
 )
 from ratchet.ledger.work import Claim, clause, counted, turn_of
 from ratchet.logs import get_logger, progress_step
-from ratchet.protocol import direct, key_collisions, mirrors, orphans, sink_gaps
+from ratchet.protocol import direct, mirrors, orphans, renamed_fields, sink_gaps
 from ratchet.protocol.committers import Committers
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
 from ratchet.protocol.direct import Logs
@@ -375,6 +375,8 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
     together = "after the preceding transaction was voided" if by is None else f"together with transaction {by.txid}"
     started = time.monotonic()
     applied: dict[str, Applied] = {}
+    with failing(spec, "fields"):
+        renamed_fields.check(conn, line, row)
     committers = Committers(conn, spec, row)
     for sink, of in deltas(conn, spec, line, row):
         with (
@@ -382,7 +384,6 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
             failing(spec, sink.name),
             updating_totals(conn, spec, row, sink, of, applied),
         ):
-            key_collisions.check(conn, spec, line, row, sink)
             committers.watch(sink, of)
             applied[sink.name] = sink.fold(conn, of)
     calls = committers.run()
@@ -515,7 +516,6 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
             failing(spec, sink.name),
             updating_totals(conn, spec, now, sink, of, applied, left),
         ):
-            key_collisions.check(conn, spec, line, now, sink)
             committers.before_refold(sink, left)
             applied[sink.name] = sink.refold(conn, of, left, line.head) | measured(conn, now, sink, of)
     calls = {} if repaired else committers.run()

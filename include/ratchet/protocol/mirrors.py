@@ -12,7 +12,6 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import sightings, slices
 from ratchet.protocol.offsets import sink_starts
 from ratchet.sinks.upsert import Upsert
-from ratchet.spec.key_rule import may_merge_times
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic
 from ratchet.values.sightings import Kind, Sightings, Sign, Span, add, from_json, to_json
@@ -36,20 +35,6 @@ def mirrors_of(spec: Pipeline) -> Iterator[tuple[Topic, Upsert]]:
                 yield route.source, sink
 
 
-def with_truncated_keys(spec: Pipeline) -> Iterator[tuple[Topic, Upsert]]:
-    """Yield the sinks that `key_collisions` protects, in any format."""
-    for route in spec.routes or [spec]:
-        for sink in (each for each in route.sinks if isinstance(each, Upsert)):
-            if may_merge_times(route.source, [sink], has_transform=route.transform is not None):
-                yield route.source, sink
-
-
-def with_sightings(spec: Pipeline) -> list[tuple[Topic, Upsert]]:
-    """Return the sinks whose sightings are stored."""
-    pairs = (*mirrors_of(spec), *with_truncated_keys(spec))
-    return list({sink.name: (source, sink) for source, sink in pairs}.values())
-
-
 def read(conn: Connection, pipeline: str, sinks: Collection[str] | None = None) -> dict[str, History]:
     """Return the histories of these sinks, or of all that the pipeline has had."""
     query = select(sightings).where(sightings.c.pipeline == pipeline)
@@ -59,7 +44,7 @@ def read(conn: Connection, pipeline: str, sinks: Collection[str] | None = None) 
 
 def record_commit(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> None:
     """Move the sightings of a transaction or revision from its votes to its sinks. Needs the pipeline's lock."""
-    mirrors = with_sightings(spec)
+    mirrors = list(mirrors_of(spec))
     by_topic = _take_voted(conn, line, row) if mirrors else {}
     if not by_topic:
         return
@@ -83,11 +68,11 @@ def _take_voted(conn: Connection, line: Line, row: Transaction) -> dict[str, Sig
     s = slices.c
     of_epoch = s.pipeline == row.pipeline, s.txid == row.txid, s.epoch == row.epoch, s.sightings.is_not(None)
     by_topic: dict[str, Sightings] = {}
-    for number, vote in conn.execute(select(s.slice, s.sightings).where(*of_epoch)).all():
-        signs = from_json(vote)
-        digits = {sign: signs.pop(sign) for sign in list(signs) if sign.kind is Kind.KEY_DIGITS}
-        conn.execute(update(slices).where(*of_epoch, s.slice == number).values(sightings=to_json(digits) or None))
-        for sign, spans in signs.items():
+    votes = conn.scalars(select(s.sightings).where(*of_epoch)).all()
+    if votes:
+        conn.execute(update(slices).where(*of_epoch).values(sightings=None))
+    for vote in votes:
+        for sign, spans in from_json(vote).items():
             for partition, span in spans.items():
                 committed = Span(*(point._replace(txid=row.txid) for point in span))
                 add(by_topic.setdefault(line.topics.name(partition), {}), {sign: {partition: committed}})

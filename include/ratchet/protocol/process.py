@@ -65,13 +65,6 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
         messages += absent or [message for drift in reports for message in drift.describe_vanished()]
     for message in (*messages, *vote.warnings):
         get_logger().warning(f"{work.token}: {message}")
-    for name, written in vote.sinks.items():
-        if written.empty_ids:
-            get_logger().warning(
-                f"{work.token}: sink {name!r} got {counted(written.empty_ids, 'row')} with an empty value in the key, "
-                "and keeps only the first row of each such key. If an empty id means no id, reject these records in a "
-                "transform and replay the transaction."
-            )
     if vote.cut:
         get_logger().info(f"{work.token}: truncated {counted(vote.cut, 'timestamp')} to microseconds")
     return Processed(vote, cast_vote(ledger, spec, work.token, vote))

@@ -25,7 +25,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_transaction
 from ratchet.ledger.work import Claim, Relation, SinkVote, SliceToken, SliceWork, Vote, counted
 from ratchet.logs import progress_step
-from ratchet.protocol import row_limits
+from ratchet.protocol import renamed_fields, row_limits
 from ratchet.protocol.failures import other_code
 from ratchet.protocol.kept import keeping
 from ratchet.protocol.offsets import sink_starts
@@ -280,6 +280,7 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
         keeps=keeps,
         sink_starts=sink_starts.for_transaction(conn, spec, row.txid),
         schemas=keeping.schemas_to_use(conn, spec, row, keeps=keeps),
+        field_history=renamed_fields.read(conn, row.pipeline) if row.state == State.OPEN and not row.revision else None,
     )
 
 
@@ -443,6 +444,7 @@ def _vote_columns(vote: Vote) -> dict[str, Any]:
         "absent": None if vote.absent is None else [[a.column, a.field, list(a.nearest)] for a in vote.absent],
         "drift": list(vote.drift),
         "sightings": list(vote.sightings) or None,
+        "field_history": vote.field_history or None,
         "cut": vote.cut,
         "cores": vote.cores,
         "earliest": vote.earliest,

@@ -10,10 +10,8 @@ from itertools import chain
 from threading import get_ident
 from types import TracebackType
 
-import numpy as np
 import psycopg
 import pyarrow as pa
-import pyarrow.compute as pc
 from psycopg import sql
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
@@ -99,7 +97,6 @@ class Written:
     checksum: int = 0
     manifest: str | None = None
     """Set for a direct sink."""
-    empty_ids: int = 0
     deletions: Sequence[str] | None = None
 
 
@@ -108,20 +105,10 @@ def vote_for(accepted: Iterable[Written]) -> SinkVote:
     done = sorted(accepted, key=lambda each: each.writer)
     checksum = sum(each.checksum for each in done) % MODULUS
     manifests = tuple(each.manifest for each in done if each.manifest)
-    rows, empty_ids = sum(each.rows for each in done), sum(each.empty_ids for each in done)
+    rows = sum(each.rows for each in done)
     lists = [each.deletions for each in done if each.deletions is not None]
     deletions = tuple(chain.from_iterable(lists)) if lists else None
-    return SinkVote(tuple(each.writer for each in done), rows, checksum, manifests, empty_ids, deletions)
-
-
-def _count_empty(rows: pa.Table, names: Sequence[str]) -> int:
-    """Count the rows in which one of these columns is an empty string or binary value."""
-    empty = [
-        pc.call_function("binary_length", [rows[name]]).to_numpy() == 0
-        for name in names
-        if rows[name].type in (pa.string(), pa.binary(), pa.large_string(), pa.large_binary())
-    ]
-    return int(np.any(empty, axis=0).sum())
+    return SinkVote(tuple(each.writer for each in done), rows, checksum, manifests, deletions)
 
 
 class _Going:
@@ -132,7 +119,6 @@ class _Going:
         self.waiting: list[pa.Table] = []
         self.waiting_rows = self.waiting_bytes = 0
         self.spans = Span()
-        self.empty_ids = 0
         self.deletions: list[str] = []
         self.files: tuple[StagingWriter, PositionLog] | None = None
 
@@ -174,7 +160,6 @@ class Writer:
         going.spans.add(rows)
         if not normalized:
             rows = canonicalize(sink.name, rows, sink.needed, private=self._into.private)
-        going.empty_ids += _count_empty(rows, sink.deduplicates_by)
         going.waiting.append(rows)
         going.waiting_rows += rows.num_rows
         going.waiting_bytes += rows.nbytes
@@ -222,7 +207,7 @@ class Writer:
                     be_quick(self._conn)
                     hold_try(self._conn, self._into.token)
                 self._open.close()
-        return {name: replace(going.done, empty_ids=going.empty_ids) for name, going in self._going.items()}
+        return {name: going.done for name, going in self._going.items()}
 
     def _lists_deletions(self, sink: Sink) -> bool:
         return self._into.lists_deletions and isinstance(sink, Upsert)

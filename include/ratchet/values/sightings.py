@@ -34,10 +34,6 @@ class Kind(StrEnum):
     """The column whose value the connector has replaced with a placeholder."""
     SHORTENED_KEY = "shortened_key"
     """Empty. A timestamp in a key of the event's batch lost its nanoseconds."""
-    KEY_DIGITS = "key_digits"
-    """Entries from `key_digits.pack`, or empty for a span whose unlisted keys lost nothing. It stays in its vote."""
-    KEY_COLLISION = "key_collision"
-    """The span's last offset. Its first and last record have different keys with the same truncated value."""
 
 
 class Sign(NamedTuple):
@@ -93,6 +89,7 @@ def from_json(stored: Iterable[Any]) -> Sightings:
     return {
         Sign(Kind(kind), detail): {partition: Span(Point(*first), Point(*last)) for partition, first, last in spans}
         for kind, detail, spans in stored
+        if kind in Kind.__members__.values()
     }
 
 

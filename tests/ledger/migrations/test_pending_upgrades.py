@@ -18,7 +18,8 @@ def upgrade_after(ledger, statement, **values):
     """Change a ledger at revision 0027, and upgrade its schema without any spec."""
     with ledger.begin() as conn:
         conn.execute(text(statement), values)
-        conn.execute(text("alter table ratchet.pipelines drop upgrade_pending"))
+        conn.execute(text("alter table ratchet.pipelines drop upgrade_pending, drop field_history"))
+        conn.execute(text("alter table ratchet.slices drop field_history"))
         conn.execute(text("update ratchet.alembic_version set version_num = '0027_change_cursor'"))
     migrate(ledger.url, [])
 

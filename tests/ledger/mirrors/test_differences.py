@@ -11,15 +11,15 @@ import psycopg
 import pytest
 
 from ratchet import Debezium, KafkaConnect, Pipeline, Route, Topic, Upsert
-from ratchet.errors import NotMigrated, Refused
+from ratchet.errors import NotMigrated, TransformError, UnappliedChange
 from ratchet.formats.connect.config import PLACEHOLDER
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.mirrors.report import source_differences
-from ratchet.testing import Record, Sandbox
+from ratchet.testing import Record
 from tests.formats.connect_records import change, change_schema, decimal, plain, struct, temporal
 from tests.ledger.guides.example import blocks_of, opening
 
-from .remedies import Remedies, changed
+from .remedies import AcceptingSandbox, Remedies, changed
 
 pytestmark = pytest.mark.slow
 INT, LONG, TEXT, FLOAT, DOUBLE = map(plain, ("int32", "int64", "string", "float", "double"))
@@ -74,7 +74,7 @@ def mirror(postgres):
         route = Route(topic, sinks=[Upsert("things", key=f"id {key[0]}", columns=f"v {kind}")])
         options |= {"routes": [route]} if routed else {"name": "things", "source": topic, "sinks": route.sinks}
         spec = Pipeline(name=options.pop("name", "shop"), on_bad_row="dead_letter", **options)
-        return Table(stack.enter_context(Sandbox(spec, postgres.ledger_url)), {"id": key[1], "v": sent}, flat)
+        return Table(stack.enter_context(AcceptingSandbox(spec, postgres.ledger_url)), {"id": key[1], "v": sent}, flat)
 
     with ExitStack() as stack:
         yield start
@@ -302,11 +302,13 @@ def test_unavailable_value_in_a_private_pipeline(mirror):
     assert "secret" not in json.dumps(table.box.query("table ratchet.sightings"))
 
 
-def test_keys_that_differ_by_nanoseconds(mirror):
+def test_keys_that_were_loaded_without_their_nanoseconds(mirror, monkeypatch):
     table = mirror(key=("timestamp", temporal("NanoTimestamp")))
     assert table.causes(table.event("c", 10**18, 1)) == []
-    assert table.causes(table.event("c", 10**18 + 1100, 3)) == ["shortened_key"]
-    with pytest.raises(Refused, match="would merge"):
+    with monkeypatch.context() as older_decoder:
+        older_decoder.setattr("ratchet.spark.truncated_keys.check", lambda *_: None)
+        assert table.causes(table.event("c", 10**18 + 1100, 3)) == ["shortened_key"]
+    with pytest.raises(TransformError, match="could merge"):
         table.causes(table.event("c", 10**18 + 100, 2))
     table.follow()
     rows = {10**18: 1, 10**18 + 100: 2, 10**18 + 1100: 3}
@@ -315,7 +317,9 @@ def test_keys_that_differ_by_nanoseconds(mirror):
 
 def test_guide_shows_the_report(postgres):
     with opening("mirror.md", postgres.ledger_url) as box:
-        box.commit([Record({"op": "t"}, topic="shop.public.orders")])
+        with pytest.raises(UnappliedChange):
+            box.commit([Record({"op": "t"}, topic="shop.public.orders")])
+        box.accept_loss()
         (difference,) = Table(box, {}, flat=False).differences()
     shown = blocks_of("mirror.md", "## Find tables that differ from the source")[0].text
     assert str(difference).startswith(shown.removesuffix("…\n"))

@@ -53,15 +53,15 @@ def test_each_sink_shows_what_its_readers_would_see():
         Accumulate("turnover", key="customer string", sum="amount decimal(12,2)", count="n"),
         Upsert("latest", key="customer string", columns="amount decimal(12,2), id bigint", order="id"),
     ]
-    given = [order(2), order(1, customer="bob"), order(3, amount=2), order(9, customer=None, amount=None)]
+    given = [order(2), order(1, customer="bob"), order(3, amount=2), order(9, customer="eve", amount=None)]
     made = check(spec_of(sinks=sinks), given)
     assert [row["id"] for row in made["orders"]] == [2, 1, 3, 9]
     assert made["turnover"] == [
         {"customer": "ada", "amount_sum": Decimal("3.50"), "n": 2},
         {"customer": "bob", "amount_sum": Decimal("1.50"), "n": 1},
-        {"customer": None, "amount_sum": None, "n": 1},
+        {"customer": "eve", "amount_sum": None, "n": 1},
     ]
-    assert [(row["customer"], row["id"]) for row in made["latest"]] == [("ada", 3), ("bob", 1), (None, 9)]
+    assert [(row["customer"], row["id"]) for row in made["latest"]] == [("ada", 3), ("bob", 1), ("eve", 9)]
     assert [(row["_offset"], row["id"]) for row in made.given["latest"]] == [(0, 2), (1, 1), (2, 3), (3, 9)]
     assert made.dead_letters == {}
 

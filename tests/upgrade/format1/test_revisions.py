@@ -58,6 +58,7 @@ FROZEN = {
     "0026_corrections.py": "4cb85ad0097ac4c8f73b451bfe6988ae037c0132eb06b1c2db8d68c0610e9848",
     "0027_change_cursor.py": "474adfa96239508a61f887fc243e06b6d6ab577c634b3cb4c24e298d5ff31182",
     "0028_pending_upgrades.py": "78360dbe24cd152aa8fa7d8bfaed0db66dbb52e75fb282bfe663ce8e13c68686",
+    "0029_field_history.py": "03b564b53cdd6b92a3ca2ecbdbf9d8f2a3cadcab13e94e088338802d6a378ef1",
 }
 EXTRA_REVISION = f"""
 from alembic import op

@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 
 from ratchet.errors import IncompleteRead, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row
+from ratchet.formats.field_watch import FieldWatch
 from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, SinkOffsets, SliceWork, divided
@@ -24,6 +25,7 @@ from ratchet.source.kept.writer import ChunkWriter
 from ratchet.source.letters import Letters
 from ratchet.source.port import Origin
 from ratchet.source.properties import check_for_spark, unfit_for_columnar
+from ratchet.spark import truncated_keys
 from ratchet.spark.execution.event_times import date_zones
 from ratchet.spark.execution.kept_schemas import with_kept_schemas
 from ratchet.spark.execution.late import reject_late
@@ -32,13 +34,13 @@ from ratchet.spark.execution.tally import Tally
 from ratchet.spark.losses.comparison import Comparison
 from ratchet.spark.losses.dead_letters import DeadLetters
 from ratchet.spark.servers import Servers
-from ratchet.spark.truncated_keys import TruncatedKeys
 from ratchet.spec.event_time import EventColumn
-from ratchet.spec.key_rule import may_merge_times, needs_whole_key
+from ratchet.spec.key_rule import needs_whole_key
 from ratchet.spec.periods import Periods
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
 from ratchet.transforms.routing import from_offsets
+from ratchet.values.field_history import Findings, History
 
 
 @dataclass(frozen=True)
@@ -75,6 +77,7 @@ class Intake:
     with_schemas: SliceWork | None = None
     """The slice, if it has kept registry schemas."""
     sink_starts: SinkOffsets = field(default_factory=dict)
+    field_history: Mapping[str, History] | None = None
     offsets: tuple[int, ...] | None = None
     """If set, only records with one of these offsets are decoded, in any partition."""
 
@@ -118,6 +121,7 @@ class Intake:
             kept=work.kept and KeptSource(work.ledger_url, work.kept, work.ranges),
             keeps=work.keeps,
             sink_starts=work.sink_starts,
+            field_history=work.field_history,
             with_schemas=work if work.schemas else None,
             routes={topic: route.for_work(work) for topic, route in (self.routes or {}).items()},
         )
@@ -218,13 +222,17 @@ class Intake:
         endpoints, find_schemas = with_kept_schemas(self.with_schemas, self.servers.endpoints, tally)
 
         @cache
-        def decoders(topic: str) -> tuple[Envelope, Comparison | None, TruncatedKeys]:
+        def decoders(topic: str) -> tuple[Envelope, Comparison | None, Intake]:
             intake = replace(routes[topic], was_committed=self.was_committed) if routes else self
             intake = replace(intake, servers=replace(self.servers, endpoints=endpoints))
-            keys = TruncatedKeys(
-                intake.topic, intake.sinks, intake._lenient_envelope, has_transform=intake.has_transform
-            )
-            return intake.envelope(), intake._comparison(dead_letters) if dead_letters else None, keys
+            return intake.envelope(), intake._comparison(dead_letters) if dead_letters else None, intake
+
+        @cache
+        def watch(topic: str) -> FieldWatch:
+            route = decoders(topic)[2]
+            history = (self.field_history or {}).get(route.topic.title, History())
+            findings = tally.fields.setdefault(route.topic.title, Findings())
+            return FieldWatch(route.topic, history, findings, route._lenient_envelope, self.private)
 
         first_offsets = self._first_offsets()
         for batch in batches:
@@ -234,12 +242,15 @@ class Intake:
                 if routes and topic not in routes:
                     yield reject_unrouted(topic, records)
                     continue
-                envelope, comparison, keys = decoders(topic)
+                envelope, comparison, route = decoders(topic)
                 for piece in envelope.open_in_pieces(records):
                     if comparison:
                         tally.lost(comparison.losses(records, piece))
-                    if piece.cut:
-                        tally.warn(keys.warnings(records))
+                    # An erasure or a recomputation must reproduce what was committed.
+                    if piece.cut and (self.replay or not self.was_committed):
+                        truncated_keys.check(route.topic, self.topics, route.sinks, route._lenient_envelope, records)
+                    if self.field_history is not None:
+                        watch(topic).examine(records, piece)
                     yield piece
             find_schemas(batch)
 
@@ -286,7 +297,6 @@ class Intake:
             place_of=self.topics.place,
             was_committed=self.was_committed,
             repeat_value=self.repeat_value,
-            key_digits=may_merge_times(self.topic, self.sinks, has_transform=self.has_transform),
             date_zones=date_zones(self.event_column, self.close),
         )
 

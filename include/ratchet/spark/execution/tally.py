@@ -18,8 +18,9 @@ from ratchet.spark.execution.event_times import event_spans, period_spans
 from ratchet.spark.losses.report import Loss, combine_losses
 from ratchet.spec.event_time import EventColumn
 from ratchet.spec.periods import Periods
-from ratchet.values import sightings
+from ratchet.values import field_history, sightings
 from ratchet.values.drift import Drift, combine
+from ratchet.values.field_history import Findings
 from ratchet.values.kept_schemas import additions
 from ratchet.values.time_spans import Spans, merged
 
@@ -53,10 +54,15 @@ class Tally:
     kept: Contents = field(default_factory=Contents)
     schemas: dict[str, str] = field(default_factory=dict[str, str])
     signs: sightings.Sightings = field(default_factory=sightings.Sightings)
+    fields: dict[str, Findings] = field(default_factory=dict[str, Findings])
 
     @property
     def stored_sightings(self) -> list[Any]:
         return sightings.to_json(self.signs)
+
+    @property
+    def stored_fields(self) -> dict[str, Any]:
+        return field_history.to_json({topic: each for topic, each in self.fields.items() if each != Findings()})
 
     @property
     def stored_drift(self) -> tuple[dict[str, Any], ...]:
@@ -130,7 +136,7 @@ class Tally:
         beside = {column: sorted(names) for column, names in self.beside.items()}
         sets = {"found": sorted(self.found), "parts": sorted(self.parts), "beside": beside, "kept": self.kept.to_json()}
         reports = {"drift": self.stored_drift, "losses": [*map(asdict, self.losses)], "signs": self.stored_sightings}
-        return json.dumps({**vars(self), **sets, **reports})
+        return json.dumps({**vars(self), **sets, **reports, "fields": self.stored_fields})
 
     @classmethod
     def sum(cls, stored: Iterable[str]) -> Tally:
@@ -155,5 +161,6 @@ class Tally:
             total._add_siblings(report["beside"])
             total.drift = combine([*total.drift, *map(Drift.from_json, report["drift"])])
             sightings.add(total.signs, sightings.from_json(report["signs"]))
+            total.fields = field_history.merged([total.stored_fields, report["fields"]])
             total.lost(Loss(**each) for each in report["losses"])
         return total

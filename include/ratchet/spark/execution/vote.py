@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ratchet.ledger.work import SinkVote, SliceWork, Vote
-from ratchet.protocol.mirrors import with_sightings
+from ratchet.protocol.mirrors import mirrors_of
 from ratchet.protocol.times import event_times
 from ratchet.spark.execution.tally import Tally
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -25,7 +25,8 @@ def vote_of(spec: Pipeline, work: SliceWork, sinks: dict[str, SinkVote], tally: 
         latest=tally.latest,
         event_times=event_times.vote_of(spec.event_column, tally.event_spans, spec.close, tally.period_spans),
         drift=tally.stored_drift,
-        sightings=tally.stored_sightings if with_sightings(spec) else (),
+        sightings=tally.stored_sightings if any(mirrors_of(spec)) else (),
+        field_history=tally.stored_fields,
         kept=tally.kept if work.keeps else None,
         schemas=tally.schemas,
         warnings=tally.warnings,

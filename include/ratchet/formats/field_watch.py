@@ -1,0 +1,102 @@
+"""Finds the first record of a task that lacks each declared field or struct member; see `values.field_history`."""
+
+# pyarrow has no type annotations.
+# pyright: reportUnknownMemberType=false, reportUnknownArgumentType=false, reportUnknownVariableType=false
+# pyright: reportUnknownParameterType=false, reportMissingTypeStubs=false, reportAttributeAccessIssue=false
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import cache
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from ratchet.formats.drift import ignored_by
+from ratchet.formats.envelope import Envelope, Opened
+from ratchet.spec.source import Topic
+from ratchet.spec.types import quoted
+from ratchet.values.field_history import ENOUGH, Findings, History, Lack, Time
+from ratchet.values.sightings import digest
+
+_Rows = npt.NDArray[np.int64]
+
+
+class FieldWatch:
+    """Adds one task's batches to `findings`. Only a field's first null, or a new undeclared field, costs a parse."""
+
+    def __init__(
+        self, topic: Topic, history: History, findings: Findings, envelope: Callable[[Topic], Envelope], private: bool
+    ):
+        self._topic, self._history, self._findings, self._envelope = topic, history, findings, envelope
+        self._is_ignored, self._private = ignored_by(topic), private
+        self._is_suspected = False
+
+    def examine(self, records: pa.RecordBatch, opened: Opened) -> None:
+        rows, history, findings = opened.rows, self._history, self._findings
+        living = np.flatnonzero(~np.asarray(rows["_deleted"])) if self._topic.deletes else np.arange(rows.num_rows)
+        if not len(living):
+            return
+        sample = {digest(name) for name in opened.undeclared} - history.known
+        has_new_field = bool(sample - findings.seen) and not history.is_full
+
+        @cache
+        def reopened(start: int, end: int) -> Opened:
+            """Decode the records of some rows again, which samples their undeclared fields."""
+            mask = np.isin(records["_offset"].to_numpy(), rows["_offset"].to_numpy()[start:end])
+            mask &= records["_partition"].to_numpy() == rows["_partition"][end - 1].as_py()
+            return self._envelope(self._topic).open(records.filter(mask))
+
+        suspects: list[int] = []
+        for column in self._topic.value.row_columns:
+            values = rows[column.name] if len(living) == rows.num_rows else rows[column.name].take(living)
+            for path, parent, cells, owners in self._fields(" or ".join(map(str, column.sources)), "", values, living):
+                if path in history.optional or path in findings.lacks:
+                    continue
+                if missing := ENOUGH - history.counts.get(path, 0) - len(findings.first.get(path, ())):
+                    findings.first.setdefault(path, []).extend(_times(rows, np.unique(owners)[:missing]))
+                is_nullable = path in history.nullable or path in findings.nullable
+                if not cells.null_count or (is_nullable and not has_new_field):
+                    continue
+                row = int(owners[np.flatnonzero(np.asarray(cells.is_null()))[-1 if is_nullable else 0]])
+                record = reopened(row, row + 1)
+                if not parent and column.name not in record.beside:
+                    findings.nullable.add(path)
+                    continue
+                # A member's null may have been sent, so only a new member of the same struct suggests a rename.
+                others = (name for name in record.undeclared if name.startswith(parent))
+                names = {digest(name): "" if self._private else ascii(name)[1:-1][:200] for name in sorted(others)[:50]}
+                findings.lacks[path] = Lack(_times(rows, np.array([row]))[0], rows["_partition"][row].as_py(), names)
+                # The last null says nothing about where the new field began.
+                suspects += [0 if is_nullable else row] if names.keys() - history.known else []
+        findings.seen |= sample
+        if not self._is_suspected:
+            first = min(suspects, default=None)
+            if first is None:
+                findings.seen_before |= sample
+            elif first:
+                findings.seen_before |= set(map(digest, reopened(max(first - ENOUGH, 0), first).undeclared))
+            self._is_suspected = first is not None
+
+    def _fields(
+        self, path: str, parent: str, values: pa.Array, owners: _Rows
+    ) -> Iterator[tuple[str, str, pa.Array, _Rows]]:
+        """Yield a field and its members, each with its struct's path, its values and the row of each value."""
+        if any(map(self._is_ignored, path.split(" or "))):
+            return
+        if not path.endswith("[]"):
+            yield path, parent, values, owners
+        if pa.types.is_list(values.type) and pa.types.is_nested(values.type.value_type):
+            yield from self._fields(f"{path}[]", "", values.flatten(), owners[pc.list_parent_indices(values)])
+        elif pa.types.is_struct(values.type):
+            if values.null_count:
+                values, owners = values.drop_null(), owners[np.asarray(values.is_valid())]
+            for member, cells in zip(values.type, values.flatten(), strict=True):
+                yield from self._fields(f"{path}.{quoted(member.name)}", f"{path}.", cells, owners)
+
+
+def _times(rows: pa.RecordBatch, indexes: _Rows) -> list[Time]:
+    micros = rows["_timestamp"].take(indexes).view(pa.int64()).fill_null(0)
+    return list(zip(micros.to_pylist(), rows["_offset"].take(indexes).to_pylist(), strict=True))

@@ -1,0 +1,130 @@
+"""A renamed field stops its pipeline before its column becomes null, and sparse or mixed events do not."""
+
+import random
+
+import pytest
+
+from ratchet import Accumulate, Append, Debezium, Json, KafkaConnect, Pipeline, Topic, Upsert
+from ratchet.errors import Refused
+from ratchet.testing import Record
+from ratchet.values.field_history import Findings, History, Lack
+from tests.formats.connect_records import change
+
+from .readers import tuples
+
+OLD = [{"id": n, "amount": 1, "trace": "t"} for n in range(100)]
+NEW = {"id": 100, "amount_cents": 20, "trace": "t"}
+
+
+def totals(columns="amount int", ignored=(), **options):
+    source = Topic("t", value=Json(f"id int, {columns}"), ignored_fields=ignored)
+    return Pipeline(name="t", source=source, sinks=[Accumulate("sums", sum="amount int", count="n")], **options)
+
+
+def log(columns):
+    return Pipeline(name="t", source=Topic("t", value=Json(columns)), sinks=[Append("log", columns=columns)])
+
+
+@pytest.mark.parametrize(
+    ("commits", "corrected", "expected"),
+    [
+        ([[*OLD, NEW]], totals("amount int from amount_cents or amount"), 120),
+        ([OLD[:60], OLD[60:], [NEW]], totals(ignored=["amount"]), 100),
+    ],
+)
+def test_rename_is_refused_until_the_spec_decides(sandbox, commits, corrected, expected):
+    box = sandbox(totals())
+    with pytest.raises(Refused, match="t-0 offset 100 lacks the field amount, .*: amount_cents\\.") as caught:
+        for records in commits:
+            box.commit(records)
+    assert "from amount_cents or amount`" in str(caught.value) and "ignored_fields=['amount']" in str(caught.value)
+    box.deploy(corrected)
+    box.commit()
+    assert tuples(box, "select amount_sum, n from sums") == [(expected, 101)]
+
+
+@pytest.mark.parametrize(
+    "commits",
+    [
+        pytest.param([[*OLD[:99], NEW]], id="too few"),
+        pytest.param([OLD, [{"id": 1, "trace": "t"}], [NEW]], id="optional"),
+        pytest.param([[*OLD, {"id": 1, "trace": "t"}]], id="no new field"),
+        pytest.param([OLD, [{**NEW, "amount": 1}], [NEW]], id="both names"),
+        pytest.param([OLD, [{**NEW, "amount": None}]], id="sent as null"),
+    ],
+)
+def test_either_change_alone_loads(sandbox, commits):
+    box = sandbox(totals())
+    for records in commits:
+        box.commit(records)
+    assert tuples(box, "select n from sums") == [(sum(map(len, commits)),)]
+
+
+@pytest.mark.parametrize(
+    ("columns", "record", "path"),
+    [
+        ("payment struct<cents: int, method: string>", lambda inner: {"payment": inner}, "payment.method"),
+        ("items array<struct<cents: int, method: string>>", lambda inner: {"items": [inner] * 2}, r"items\[\].method"),
+    ],
+)
+def test_renamed_member_is_refused(sandbox, columns, record, path):
+    box = sandbox(log(columns))
+    box.commit([{}, *[record({"cents": 1, "method": "visa"})] * 100])
+    with pytest.raises(Refused, match=f"offset 102 lacks the field {path}, .*card_brand"):
+        box.commit([{}, record({"cents": 1, "card_brand": "visa"})])
+    box.deploy(log(columns.replace("method: string", "method: string, card_brand: string")))
+    box.commit()
+    assert tuples(box, "select count(*) from log") == [(103,)]
+
+
+def test_renamed_member_is_read_into_its_own_column(sandbox):
+    columns = "payment struct<method: string>"
+    box = sandbox(log(columns))
+    with pytest.raises(Refused, match="`… from payment.card_brand or payment.method`"):
+        box.commit([*[{"payment": {"method": "visa"}}] * 100, {"payment": {"card_brand": "amex"}}])
+    source = Topic("t", value=Json(f"{columns}, method string from payment.card_brand or payment.method"))
+    box.deploy(Pipeline(name="t", source=source, sinks=[Append("log", columns=f"{columns}, method string")]))
+    box.commit()
+    assert tuples(box, "select method, count(*) from log group by 1 order by 1") == [("amex", 1), ("visa", 100)]
+
+
+def test_nullable_column_of_a_source_table_is_watched(sandbox):
+    def event(key, op="c", **row):
+        return Record(change({"id": key, **row}, op), {"id": key})
+
+    source = Topic("t", key=KafkaConnect("id int not null"), value=Debezium("note string"))
+    box = sandbox(Pipeline(name="t", source=source, sinks=[Upsert("copy", key="id int", columns="note string")]))
+    box.commit([event(0, "d"), *(event(key, note="x" if key % 2 else None) for key in range(100))])
+    with pytest.raises(Refused, match="lacks the field note, .*: remark"):
+        box.commit([event(1, note=None), event(2, remark="y")])
+
+
+def test_private_pipeline_neither_names_nor_stores_the_new_field(sandbox):
+    box = sandbox(totals(private=True))
+    box.commit(OLD)
+    with pytest.raises(Refused, match="from NEW_NAME or amount"):
+        box.commit([NEW])
+    stored = box.query(
+        "select (select json_agg(s) from ratchet.slices s), (select json_agg(p) from ratchet.pipelines p) p"
+    )
+    assert "amount_cents" not in str(stored) and "trace" not in str(stored)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_projection_of_mixed_events_loads(sandbox, seed):
+    generator, names = random.Random(seed), [f"f{n}" for n in range(30)]
+    kinds = [generator.sample(names, 6) for _ in range(8)]
+    box = sandbox(log(", ".join(f"{name} int" for name in ["id", *names[:10]])))
+    for size in (3, 40, 400, 1, 400):
+        fields = ([*kind[:4], *generator.sample([*kind, *names], 2)] for kind in generator.choices(kinds, k=size))
+        box.commit([{"id": 1, **dict.fromkeys(each, 1)} for each in fields])
+    assert tuples(box, "select count(*) from log") == [(844,)]
+
+
+def test_partitions_are_ordered_by_time():
+    def renames(micros):
+        findings = Findings(first={"amount": [(time, time) for time in range(100)]})
+        findings.add(Findings(lacks={"amount": Lack((micros, 0), 1, {"digest": "cents"})}))
+        return [*History().renames(findings)]
+
+    assert renames(5) == [] and renames(500) == ["amount"]
