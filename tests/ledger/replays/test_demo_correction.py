@@ -1,4 +1,4 @@
-"""The demo knows which transactions have corrected results, whichever version of it loaded and replayed them."""
+"""The demo knows which transactions have corrected results, whichever code loaded them."""
 
 import pytest
 
@@ -29,13 +29,10 @@ def test_corrected_transactions_across_versions(postgres, tmp_path, monkeypatch)
             box.commit([{"a": 1}])
         box.deploy(version("current_bug"))
         box.commit([{"a": 1}])
-        box.deploy(version("earlier_correction"))
-        box.replay(2)
         box.deploy(version("correct_job", (CHECKOUT / "jobs/flights.py").read_text()))
-        (tmp_path / "totals_before_correction.json").write_text("[]")
         correction = Correction(ledger, box.spec, tmp_path)
-        assert correction.corrected_txids() == {2}
+        assert correction.corrected_txids() == set()
         box.replay(3)
         # `ratchet stack up` loads with the correct job.
         box.commit([{"a": 1}])
-        assert correction.corrected_txids() == {2, 3, 5}
+        assert correction.corrected_txids() == {3, 5}

@@ -166,5 +166,5 @@ def test_a_table_that_another_route_took_over_keeps_its_rows(postgres, recorded)
         assert reasons(box) == {1: Reason.UNROUTED, 3: Reason.UNROUTED}
         with pytest.raises(NotRevisable, match="no route for 'a'.*rows of x"):
             box.replay(1)
-        box.replay(2)
+        box.replay(2, accept_loss=not recorded)
         assert [row["n"] for row in box.query("select n from x order by n")] == [1, 2, 3]

@@ -188,7 +188,7 @@ def test_a_pipeline_without_its_spec_is_converted_later_or_dropped(old):
     assert any(message.startswith("typed: archive.order stays readable") for message in messages)
     assert data(old) == before
     for use in (lambda: commit_one(old, TYPED, typed_rows), lambda: faults(old, TYPED)):
-        with pytest.raises(NotMigrated, match="format 1.*ratchet migrate"):
+        with pytest.raises(NotMigrated, match="upgrade.*not complete.*ratchet migrate"):
             use()
     migrate(old.url(), [TYPED])
     assert data(old) == before
