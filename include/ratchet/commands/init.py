@@ -87,8 +87,9 @@ def init(
     from ratchet.operate.project.connector_settings import recommended_settings
     from ratchet.operate.project.dataframe_draft import dataframe_transform
     from ratchet.operate.project.layout import Layout
+    from ratchet.operate.project.order_column import with_sortable_order
     from ratchet.operate.project.registered import suggest_from_registry
-    from ratchet.operate.project.review import check_compaction, checked_key, omissions, trial
+    from ratchet.operate.project.review import check_compaction, checked_key, omissions, sampled_texts, trial
     from ratchet.operate.project.sampling import suggest
     from ratchet.operate.project.scaffold import SINKS, Draft, write
     from ratchet.operate.project.topic_sample import Choices
@@ -158,6 +159,10 @@ def init(
     draft = Draft(
         name, topic, columns, sink, key, total, order, transform, inferred, inferred.notes, layout.transforms.name
     )
+    if order and sink == "upsert":
+        texts = sampled_texts(draft.check(), order, sample.records, endpoints)
+        draft = with_sortable_order(draft, texts, is_inferred=not choices.columns and columns == inferred.columns)
+        print_lines(map(printable, draft.notes[len(inferred.notes) :]), err=True)
     spec = draft.check()
     omitted = tuple(omissions(spec, inferred, sample.records))
     print_lines([*map(printable, omitted), *recommended_settings([inferred])], err=True)

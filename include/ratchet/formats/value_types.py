@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from typing import Any
@@ -76,7 +75,4 @@ def _scale(number: Decimal) -> int:
 
 def _is_timestamp(text: str) -> bool:
     """Return whether the decoders read the text as a timestamp, and it names its time zone."""
-    with suppress(ValueError, OverflowError):
-        moments.moment(text)
-        return any(sign in text.upper()[len("2000-01-01") :] for sign in "Z+-")
-    return False
+    return moments.is_moment(text) and not moments.lacks_zone(text)

@@ -48,6 +48,15 @@ def moment(text: str, local: LocalZone | None = None) -> tuple[int, bool]:
     return _within_years(days * 86_400_000_000 + micros), cut
 
 
+def is_moment(text: str) -> bool:
+    """Return whether `moment` reads the text."""
+    try:
+        moment(text)
+    except (ValueError, OverflowError):
+        return False
+    return True
+
+
 def lacks_zone(text: str) -> bool:
     """Return whether the text has the form of a timestamp without a zone."""
     found = _MOMENT.fullmatch(text)

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 
 import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]: it has none
 
 from ratchet.errors import RatchetError, SettingsError
+from ratchet.formats.envelope import Envelope
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import counted
 from ratchet.operate.project.omissions import omitted_fields
@@ -24,6 +26,7 @@ from ratchet.spark.servers import Servers
 from ratchet.spec.columns import RecordPart, parse_columns
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import shell_word
+from ratchet.spec.types import STRING
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.remedies import remedies_for
 
@@ -79,6 +82,15 @@ def omissions(spec: Pipeline, inferred: Suggestion, sample: pa.RecordBatch) -> I
     unread = [name for name in headers if RecordPart("_headers", name) not in parts]
     if unread and RecordPart("_headers") not in parts:
         yield f"These headers are left out: {', '.join(unread)}. To keep one, declare a column from _headers.NAME."
+
+
+def sampled_texts(spec: Pipeline, name: str, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoint]) -> list[str]:
+    """Return the values of a string column in the sample, and none for a column of another type."""
+    if sample.num_rows and any(column.name == name and column.type == STRING for column in spec.source.columns):
+        # `trial` reports such an error.
+        with suppress(RatchetError):
+            return Envelope(spec.source, endpoints=endpoints).open(sample).rows.column(name).drop_null().to_pylist()
+    return []
 
 
 def trial(spec: Pipeline, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoint]) -> tuple[list[str], bool]:
