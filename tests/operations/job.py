@@ -97,9 +97,9 @@ def check_retained(work: SliceWork, oracle: Oracle, positions: list[Position]) -
 def with_times(record: Record, position: Position, spec: Pipeline, oracle: Oracle) -> Record:
     if oracle.db.variant.dated:
         paid = midnight(event_day(position))
-        if (zone := spec.branches[0].source.value.timezone) != "UTC":
-            paid = paid.astimezone(ZoneInfo(zone)).replace(tzinfo=None)
-        headers = {"paid": paid.isoformat()}
+        headers, value = {"paid": paid.isoformat()}, spec.branches[0].source.value
+        if value.timezone != "UTC":
+            headers = {"paid": paid.astimezone(ZoneInfo(value.timezone)).strftime(*value.time_patterns)}
         record = replace(record, headers=headers, timestamp=timestamp(*position))
     return replace(record, timestamp=oracle.time_of(position)) if spec.close else record
 

@@ -141,7 +141,8 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
     if db.variant.dated:
         value = value.model_copy(update={"columns": f"{value.columns}, paid_at timestamp from _headers.paid"})
     if db.salt % 4 == 3:
-        value = value.model_copy(update={"timezone": "America/St_Johns", "nul_replacement": ""})
+        local = {"timezone": "America/St_Johns", "time_patterns": ("%d/%m/%Y %H:%M",)}
+        value = value.model_copy(update={**local, "nul_replacement": ""})
     if is_wide(db):
         value, sinks = _widened(value), [*map(_widened, sinks)]
     return Pipeline(

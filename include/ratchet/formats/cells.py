@@ -12,6 +12,7 @@ from collections.abc import Callable
 from datetime import date
 from decimal import Context, InvalidOperation
 from decimal import Decimal as Exact
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -37,6 +38,7 @@ from ratchet.spec.types import (
 )
 from ratchet.values import jsonb, moments
 from ratchet.values.local_times import SkippedTime
+from ratchet.values.time_patterns import AmbiguousTime, to_iso
 from ratchet.values.unfit import Unfit, excerpt
 from ratchet.values.uuids import uuid_of
 
@@ -107,6 +109,8 @@ class Cells:
                 return self._struct(kind, members_of(raw))
             case _ if raw[0] == 0x22 and _sent_as_text(kind):
                 return self._of_string(kind, _text_of(raw), raw)
+            case Timestamp() | Date() if kind.patterns:
+                return self._of_string(kind, raw.decode(), raw)
             case _:
                 raise Unfit(excerpt(raw), kind)
 
@@ -143,14 +147,12 @@ class Cells:
         match kind:
             case Decimal() if _DECIMAL_TEXT.fullmatch(text):
                 return _decimal(kind, text)
-            case Timestamp(zone=None):
-                return self._moment(kind, text, moments.moment)
             case Timestamp(zone=zone):
-                return self._moment(kind, text, lambda local: moments.moment(local, zone))
+                return self._moment(kind, text, partial(_by_patterns, kind, lambda iso: moments.moment(iso, zone)))
             case Time():
                 return self._moment(kind, text, moments.time_of_day)
             case Date():
-                return _tried(moments.day, text, kind)
+                return _tried(partial(_by_patterns, kind, moments.day), text, kind)
             case Uuid() if (uuid := uuid_of(text)) is not None:
                 return uuid
             case Binary():
@@ -205,7 +207,19 @@ def unfit_time(found: str, kind: Type, error: Exception) -> Unfit:
     """Return the error for a value whose conversion has raised `error`."""
     if isinstance(error, SkippedTime) and isinstance(kind, Timestamp) and kind.zone:
         found = f"{found}, which a clock change skips in {kind.zone.name}"
+    if isinstance(error, AmbiguousTime):
+        found = f"{found}, which time_patterns read in several ways"
     return Unfit(found, kind)
+
+
+def _by_patterns(kind: Timestamp | Date, read: Callable[[str], T], text: str) -> T:
+    """Read ISO 8601, or else one of the format's patterns. The scanners leave the latter to this module."""
+    try:
+        return read(text)
+    except ValueError:
+        if not kind.patterns:
+            raise
+    return read(to_iso(text, kind.patterns, is_date=isinstance(kind, Date)))
 
 
 def _sent_as_text(kind: Type) -> bool:

@@ -95,6 +95,8 @@ class Objects:
                 return str(UUID(bytes=value))
             case ((Decimal() | Date() | Time() | Timestamp(None, _) | Uuid()), str()):
                 return self._cells.of_text(kind, _utf8(kind, value))
+            case ((Date() | Timestamp()), int() | list()) if kind.patterns:
+                return self._cells.of_text(kind, written(document(value)).encode())
             case Json(), _:
                 return self._nested(kind, lambda: written(document(value, kind)))
             case ((Array() | Map() | Struct()), _):

@@ -61,5 +61,6 @@ def event_time_problems(name: str, sources: Sequence[Topic]) -> Iterator[str]:
         if column.name == name and not isinstance(column.type, Timestamp | Date):
             yield (
                 f"column {name!r} of {source.title!r} has type {column.type}. Declare it as timestamp or date, or as "
-                "timestamp(millis) for a number of milliseconds"
+                "timestamp(millis) for a number of milliseconds. For text that is not ISO 8601, also set the format's "
+                "time_patterns"
             )

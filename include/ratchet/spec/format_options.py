@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import replace
 
@@ -10,9 +11,13 @@ from pydantic import field_validator
 from ratchet.spec.calendar import check_time_zone
 from ratchet.spec.columns import Column
 from ratchet.spec.source import DeclaredFormat
-from ratchet.spec.types import Array, Json, LocalZone, Map, String, Struct, Timestamp, Type
+from ratchet.spec.types import Array, Date, Json, LocalZone, Map, String, Struct, Timestamp, Type
 
-DEFAULTS = {"timezone": "UTC", "nul_replacement": None}
+DEFAULTS = {"timezone": "UTC", "nul_replacement": None, "time_patterns": ()}
+JACKSON = "jackson"
+"""The entry of `time_patterns` for the arrays of numbers that Java's Jackson library writes."""
+_DIRECTIVES = "YymbBdaAHIpMSfz"
+"""The others depend on the machine, or can be misread."""
 _MAX_REPLACEMENT = 8
 
 
@@ -27,6 +32,9 @@ class FormatOptions(DeclaredFormat, frozen=True):
     nul_replacement: str | None = None
     """The text that [replaces U+0000](../guides/formats.md#text-with-u0000), which PostgreSQL cannot store. `""`
     removes the character. By default, its record is a dead letter."""
+    time_patterns: tuple[str, ...] = ()
+    """The [layouts](../guides/formats.md#time-patterns) of dates and timestamps that are not in ISO 8601, such as
+    `["%d/%m/%Y %H:%M"]`."""
     _check_timezone = field_validator("timezone")(check_time_zone)
 
     @field_validator("nul_replacement")
@@ -36,10 +44,36 @@ class FormatOptions(DeclaredFormat, frozen=True):
             raise ValueError(f'use up to {_MAX_REPLACEMENT} printable characters, or "" to remove U+0000')
         return text
 
+    @field_validator("time_patterns", mode="before")
+    @classmethod
+    def _as_tuple(cls, patterns: object) -> object:
+        return (patterns,) if isinstance(patterns, str) else patterns
+
+    @field_validator("time_patterns")
+    @classmethod
+    def _check_patterns(cls, patterns: tuple[str, ...]) -> tuple[str, ...]:
+        for pattern in patterns:
+            if pattern != JACKSON and (problem := _pattern_problem(pattern)):
+                raise ValueError(f'{pattern!r} {problem}. Use a strptime pattern such as "%d/%m/%Y %H:%M"')
+        return patterns
+
     @property
     def names_timezone(self) -> bool:
         """Whether the spec sets `timezone`. An explicit UTC ends the warning about it without changing any hash."""
         return "timezone" in self.model_fields_set
+
+
+def _pattern_problem(pattern: str) -> str | None:
+    used: list[str] = re.findall("%(.?)", pattern, re.DOTALL)
+    if unknown := [each for each in used if each not in set(_DIRECTIVES)]:
+        return f"has %{unknown[0]}, which is not one of {' '.join(f'%{each}' for each in _DIRECTIVES)}"
+    if len(set(used)) < len(used) or any(sum(each in part for each in used) != 1 for part in ("Yy", "mbB", "d")):
+        return "needs a year, a month and a day, and no part twice"
+    if ("I" in used) != ("p" in used):
+        return "needs %I and %p together, or %H"
+    if "M" in used and not {"H", "I"} & set(used):
+        return "has minutes without an hour"
+    return "cannot be told from ISO 8601" if pattern.startswith("%Y-%d-%m") else None
 
 
 def with_options(declared: object, columns: Iterable[Column], *, is_key: bool = False) -> tuple[Column, ...]:
@@ -49,8 +83,11 @@ def with_options(declared: object, columns: Iterable[Column], *, is_key: bool = 
 
     def convert(kind: Type) -> Type:
         match kind:
-            case Timestamp() if declared.timezone != "UTC":
-                return replace(kind, zone=LocalZone(declared.timezone, is_exact=is_key or kind.strict))
+            case Timestamp():
+                zone = None if declared.timezone == "UTC" else LocalZone(declared.timezone, is_key or kind.strict)
+                return replace(kind, zone=zone, patterns=() if kind.unit else declared.time_patterns)
+            case Date():
+                return replace(kind, patterns=declared.time_patterns)
             case String() | Json():
                 return replace(kind, nul_replacement=declared.nul_replacement)
             case Array(element):

@@ -1,7 +1,7 @@
 """Column types. `str()` returns the declaration that `ratchet.spec.columns` parses.
 
-The fields `zone` and `nul_replacement` are options of a format, which only the columns of its decoder carry. They are
-not part of a declaration, and comparisons ignore them.
+The fields `zone`, `patterns` and `nul_replacement` are options of a format, which only the columns of its decoder
+carry. They are not part of a declaration, and comparisons ignore them.
 """
 
 from __future__ import annotations
@@ -68,6 +68,8 @@ class Decimal:
 
 @dataclass(frozen=True)
 class Date:
+    patterns: tuple[str, ...] = field(default=(), kw_only=True, compare=False, repr=False)
+
     def __str__(self) -> str:
         return "date"
 
@@ -109,6 +111,7 @@ class Timestamp:
     unit: Unit | None = None
     strict: bool = False
     zone: LocalZone | None = field(default=None, kw_only=True, compare=False, repr=False)
+    patterns: tuple[str, ...] = field(default=(), kw_only=True, compare=False, repr=False)
 
     def __str__(self) -> str:
         return "timestamp" + (f"({self.unit})" if self.unit else "") + (" strict" if self.strict else "")

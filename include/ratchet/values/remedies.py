@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable
 
 from ratchet.spec.types import Unit
+from ratchet.values.time_patterns import to_iso
 from ratchet.values.withheld import WITHHELD
 
 _NUL_REMEDY = (
@@ -21,6 +22,17 @@ _EPOCH_NUMBER = re.compile(r'"?([0-9]{9,20})(\.[0-9]+)?"?')
 _WITH_UNIT = re.compile(r"timestamp\((\w+)\)( strict)?(; the value is outside .*)?")
 _QUOTED_BASE64 = re.compile(r'"(?![0-9]+")(?=.{4,24}")([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?"')
 _DECIMAL = re.compile(r"decimal\(\d+,\d+\)")
+_WITHOUT_UNIT = re.compile(r"(timestamp|date)( strict)?(; declare the unit .*)?")
+_DIGIT_PATTERNS = {8: "%Y%m%d", 12: "%Y%m%d%H%M", 14: "%Y%m%d%H%M%S", 17: "%Y%m%d%H%M%S%f"}
+_TIME_ARRAY = re.compile(r"\[ ?[0-9]{4}(, ?[0-9]+){2,6} ?\]|a list")
+_OTHER_LAYOUT = re.compile(r'"(?![0-9]{4}-[0-9]{2}-[0-9]{2}([T ][0-9:.]+[Z0-9:+-]*)?")[^"]*[0-9][^0-9"]+[0-9][^"]*"')
+
+
+def date_pattern(digits: str) -> str | None:
+    """Return the pattern in which digits spell a date of the years 1900 to 2099. No recent Unix time is that long."""
+    pattern = _DIGIT_PATTERNS.get(len(digits))
+    is_date = pattern and digits.startswith(("19", "20")) and to_iso(digits, [pattern], is_date=False) != digits
+    return pattern if is_date else None
 
 
 def probable_unit(digits: int) -> Unit:
@@ -38,6 +50,19 @@ def remedy_for(reason: str) -> str | None:
         return nul_remedy
     if (found, wanted) == (WITHHELD, "string"):
         return f"Column {column} may have text with U+0000, which a private pipeline does not show. {nul_remedy}"
+    if _WITH_UNIT.fullmatch(wanted) or _WITHOUT_UNIT.fullmatch(wanted):
+        if pattern := date_pattern(found.strip('"')):
+            return (
+                f"The digits in column {column} spell a date, and are no Unix time. Declare it without a unit, and set "
+                f'time_patterns=["{pattern}"] in the format'
+            )
+        if _TIME_ARRAY.fullmatch(found):
+            return f'If column {column} has the arrays of Java\'s Jackson, set time_patterns=["jackson"] in the format'
+    if _WITHOUT_UNIT.fullmatch(wanted) and _OTHER_LAYOUT.fullmatch(found):
+        return (
+            f"Column {column} is not in ISO 8601. Add its layout to the format's time_patterns, as in "
+            'time_patterns=["%d/%m/%Y %H:%M"]'
+        )
     if (number := _EPOCH_NUMBER.fullmatch(found)) and (declared := _WITH_UNIT.fullmatch(wanted)):
         unit = probable_unit(len(number[1]))
         if unit != declared[1]:

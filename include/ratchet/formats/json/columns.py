@@ -56,7 +56,11 @@ def is_compiled(kind: Type) -> bool:
         return is_compiled(kind.element)
     if isinstance(kind, Struct):
         return all(is_compiled(member.type) for member in kind.members)
-    return not isinstance(kind, Json | Map | Time | Uuid)
+    return not (isinstance(kind, Json | Map | Time | Uuid) or _has_patterns(kind))
+
+
+def _has_patterns(kind: Type) -> bool:
+    return isinstance(kind, Timestamp | Date) and bool(kind.patterns)
 
 
 def convert(kind: Type, data: Data, spans: Spans, quoted_numbers: bool) -> Vector:
@@ -68,7 +72,7 @@ def convert(kind: Type, data: Data, spans: Spans, quoted_numbers: bool) -> Vecto
                 spans = spans.copy()
                 scanner.unquote_numbers(data, spans)
             return _numbers(kind, data, spans)
-        case String() | Decimal() | Timestamp() | Date() | Binary() | Uuid() | Time():
+        case String() | Decimal() | Timestamp() | Date() | Binary() | Uuid() | Time() if not _has_patterns(kind):
             return _texts(kind, data, spans)
         case Boolean():
             states, values = np.zeros(len(spans), np.uint8), np.zeros(len(spans), np.uint8)

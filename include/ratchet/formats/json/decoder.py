@@ -171,16 +171,20 @@ class _JsonCells(Cells):
         """The columns whose field was an explicit null."""
 
     def of_json(self, kind: Type, raw: bytes) -> Cell:
-        if isinstance(kind, Timestamp) and kind.unit is None:
+        if isinstance(kind, Timestamp) and kind.unit is None and not kind.patterns:
             digits = raw.strip(b'"').partition(b".")[0]
             if digits.isdigit() and 9 <= len(digits) <= 20:
                 unit = probable_unit(len(digits))
                 raise Unfit(excerpt(raw), f"{kind}; declare the unit of a number, probably timestamp({unit})")
-        elif isinstance(kind, Integer | Floating | Timestamp) and _QUOTED_NUMBER.fullmatch(raw):
+        elif _is_sent_as_number(kind) and _QUOTED_NUMBER.fullmatch(raw):
             if not self._quoted_numbers:
                 raise Unfit(excerpt(raw), f"{kind}; to accept it, set Json(…, quoted_numbers=True)")
             raw = raw[1:-1]
         return super().of_json(kind, raw)
+
+
+def _is_sent_as_number(kind: Type) -> bool:
+    return isinstance(kind, Integer | Floating) or (isinstance(kind, Timestamp) and kind.unit is not None)
 
 
 def is_too_deep(value: bytes) -> bool:

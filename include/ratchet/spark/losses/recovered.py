@@ -21,7 +21,9 @@ from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.source import Topic
 from ratchet.spec.types import Decimal, is_scalar
 
-_ENCODING_OPTIONS = frozenset({"unwrap", "unwrap_limit", "rows", "quoted_numbers", "decimals", "times", "infinity"})
+_ENCODING_OPTIONS = frozenset(
+    {"unwrap", "unwrap_limit", "rows", "quoted_numbers", "decimals", "times", "infinity", "time_patterns"}
+)
 """The options whose correction makes a dead letter readable without moving its fields."""
 
 
