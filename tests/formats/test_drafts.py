@@ -108,7 +108,7 @@ def test_every_field_name_reaches_postgresql(init, postgres):
         ("20240501T101500Z", "string", None),
         ("2024-05-01T10:15:00", "string", None),
         ("2024-05-01T10:15:00,5Z", "string", None),
-        ({"a": "\0"}, "string", '{"a":"\\u0000"}'),
+        ({"a": "\0"}, "struct<a: string>", {"a": "\ufffd"}),
     ],
 )
 def test_json_types_hold_the_sample(init, sent, kind, stored):

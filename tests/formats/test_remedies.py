@@ -67,7 +67,7 @@ def test_base64_decimal():
     reason = read(Topic("t", value=Json("v decimal(9,2)")), {"v": "B88="})
     assert reason == 'column v: found "B88=", wanted decimal(9,2)' and "KafkaConnect(…)" in remedy_for(reason)
     assert read(Topic("t", value=KafkaConnect("v decimal(9,2)")), {"v": "B88="}) == Decimal("19.99")
-    for other in ("n/a", "1,50", "123456789012", 1.234, ""):
+    for other in ("n/a", "1,50", "123456789012", 1.234):
         assert remedy_for(read(Topic("t", value=Json("v decimal(9,2)")), {"v": other})) is None
 
 

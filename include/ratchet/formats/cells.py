@@ -203,6 +203,11 @@ def storable(text: str, kind: String | Json | Map) -> str:
     return text.replace("\x00", kind.nul_replacement)
 
 
+def can_be_empty(kind: Type) -> bool:
+    """Return whether an empty text is a value of the type, which `empty_as_null` therefore keeps."""
+    return isinstance(kind, String | Binary | Json)
+
+
 def unfit_time(found: str, kind: Type, error: Exception) -> Unfit:
     """Return the error for a value whose conversion has raised `error`."""
     if isinstance(error, SkippedTime) and isinstance(kind, Timestamp) and kind.zone:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from inspect import isabstract
 from typing import Any
 
-from ratchet.spec.format_options import DEFAULTS, FormatOptions
+from ratchet.spec.format_options import DEFAULTS
 from ratchet.spec.source import DeclaredFormat
 
 Declared = DeclaredFormat | str | None
 """The `value` or `key` of a topic."""
+_OPTIONAL = DEFAULTS | dict.fromkeys(("empty_as_null", "nan_as_null", "replace_surrogates"), False)
+"""The fields that are not stored while they have these defaults, so that older formats keep their stored form."""
 
 
 def to_json(declared: Declared) -> Any:
@@ -18,7 +20,7 @@ def to_json(declared: Declared) -> Any:
         return declared
     names = (type(declared) if _is_built_in(type(declared)) else DeclaredFormat).model_fields
     nested = {name: to_json(value) for name in names if isinstance(value := getattr(declared, name), DeclaredFormat)}
-    unset = {name for name in DEFAULTS if name in names and getattr(declared, name) == DEFAULTS[name]}
+    unset = {name for name in _OPTIONAL if name in names and getattr(declared, name) == _OPTIONAL[name]}
     return {"fields": declared.model_dump(mode="json", include=names.keys() - nested.keys() - unset), "formats": nested}
 
 
@@ -36,7 +38,8 @@ def from_json(stored: Any, current: Declared) -> Declared:
     if fields.get("registry"):
         fields["registry"] = getattr(current, "registry", None) or fields["registry"]
     if isinstance(current, DeclaredFormat) and current.kind == fields["kind"]:
-        omitted = DEFAULTS if isinstance(current, FormatOptions) and _is_built_in(type(current)) else {}
+        names = type(current).model_fields if _is_built_in(type(current)) else {}
+        omitted = {name: default for name, default in _OPTIONAL.items() if name in names}
         return current.model_copy(update=omitted | fields)
     classes = [DeclaredFormat]
     for each in classes:

@@ -17,6 +17,9 @@ _NUL_REMEDY = (
     "remove it"
 )
 _CELL = re.compile(r"(key )?(?:row \d+, )?column (\w+).*?: found (.*), wanted (.*)", re.DOTALL)
+_SURROGATE = re.compile(r"the (value|key): found half of a surrogate pair")
+_NON_FINITE = re.compile(r"the (value|key): found .*([:,\[] ?(NaN|-?Infinity)\b|…, wanted .*invalid character)")
+"""The excerpt of a long value may end before the cause."""
 _NUL = ("text with U+0000", "a header's name with U+0000")
 _EPOCH_NUMBER = re.compile(r'"?([0-9]{9,20})(\.[0-9]+)?"?')
 _WITH_UNIT = re.compile(r"timestamp\((\w+)\)( strict)?(; the value is outside .*)?")
@@ -42,12 +45,18 @@ def probable_unit(digits: int) -> Unit:
 
 def remedy_for(reason: str) -> str | None:
     """Return a change of the spec that would probably make a dead letter readable."""
+    if _SURROGATE.match(reason):
+        return "A text was probably cut inside an emoji. Set Json(…, replace_surrogates=True) to store U+FFFD there"
+    if _NON_FINITE.match(reason):
+        return "If the value has NaN or Infinity, which are not JSON, set Json(…, nan_as_null=True) to read null"
     if not (match := _CELL.fullmatch(reason)):
         return None
     is_key, column, found, wanted = match.groups()
     nul_remedy = _NUL_REMEDY.format("the key's format, which is Text(…) for a plain key," if is_key else "the format")
     if found in _NUL:
         return nul_remedy
+    if found in ('""', "an empty text") and not is_key:
+        return f"Column {column} has empty texts. To read them as null, set empty_as_null=True in Json(…) or Csv(…)"
     if (found, wanted) == (WITHHELD, "string"):
         return f"Column {column} may have text with U+0000, which a private pipeline does not show. {nul_remedy}"
     if _WITH_UNIT.fullmatch(wanted) or _WITHOUT_UNIT.fullmatch(wanted):

@@ -30,6 +30,8 @@ class CsvConfig(BuiltInFormat, frozen=True):
     """The character between fields, such as `";"` or a tab."""
     null: str | None = ""
     """The text that represents null in an unquoted field. Quoted fields are always literal. `None` disables this."""
+    empty_as_null: bool = False
+    """Whether an empty field, even a quoted one, is null in every type but `string`, `binary` and `json`."""
 
     @field_validator("null")
     @classmethod

@@ -28,7 +28,7 @@ import pyarrow.compute as pc
 from pyarrow import csv as arrow
 
 from ratchet.formats.alternatives import choose
-from ratchet.formats.cells import Cell, Cells
+from ratchet.formats.cells import Cell, Cells, can_be_empty
 from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.columnar.fallback import Row, ValueRows, fallback_indexes, merge_with_fallback
 from ratchet.formats.columnar.text import vector
@@ -60,6 +60,7 @@ class CsvDecoder:
         self.columns = columns
         self._lines = declared.rows == "lines"
         self._header, self._null = declared.header, declared.null
+        self._empty_as_null = declared.empty_as_null
         self._schema = arrow_schema(self.columns)
         self._wanted = "lines of CSV" if self._lines else "one line of CSV"
         names = _names(self.columns)
@@ -140,7 +141,7 @@ class CsvDecoder:
             about = f"row {number}, column" if self._lines else "column"
             tokens = [None if at is None else line[at] for at in indexes]
             if len(tokens) > len(self.columns):
-                tokens = [choose(tokens[part], lambda token: token, None, (self._null, False)) for part in self._slices]
+                tokens = [self._choose(c, tokens[part]) for c, part in zip(self.columns, self._slices, strict=True)]
             rows.append([self._cell(reader, c, token, about) for c, token in zip(self.columns, tokens, strict=True)])
         return ValueRows(rows, reader.cut), names
 
@@ -168,9 +169,16 @@ class CsvDecoder:
             raise NoRow(f"the value: found {len(lines)} lines, wanted {self._wanted}")
         return lines
 
+    def _is_null(self, column: Column, token: tuple[str, bool]) -> bool:
+        return token == (self._null, False) or (self._empty_as_null and not token[0] and not can_be_empty(column.type))
+
+    def _choose(self, column: Column, tokens: list[tuple[str, bool] | None]) -> tuple[str, bool] | None:
+        """Return the field that a column with earlier names reads."""
+        return choose(tokens, lambda token: token and self._is_null(column, token), None, True)
+
     def _cell(self, reader: Cells, column: Column, token: tuple[str, bool] | None, about: str) -> Cell:
         description, cell = "nothing" if token is None else "null", None
-        if token is not None and (token[1] or token[0] != self._null):
+        if token is not None and not self._is_null(column, token):
             try:
                 cell = reader.of_text(column.type, token[0].encode(), base64=True)
             except Unfit as unfit:

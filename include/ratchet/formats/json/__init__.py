@@ -28,6 +28,12 @@ class Json(RegistryFormat, frozen=True):
     """Whether integers, floats and numeric timestamps may also be sent as strings, such as `"42"`."""
     document: str | None = None
     """The name of an additional `json` column that holds the whole object, including undeclared fields."""
+    empty_as_null: bool = False
+    """Whether `""` is null in every type but `string`, `binary` and `json`. By default, its record is a dead letter."""
+    nan_as_null: bool = False
+    """Whether `NaN`, `Infinity` and `-Infinity`, which are not JSON but which Python writes, are read as `null`."""
+    replace_surrogates: bool = False
+    """Whether half of a surrogate pair, as in a text that was cut inside an emoji, becomes U+FFFD."""
 
     @model_validator(mode="after")
     def _check_document(self) -> Json:
@@ -58,9 +64,11 @@ class Json(RegistryFormat, frozen=True):
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.json.decoder import JsonDecoder
         from ratchet.formats.json.guard import GuardedJson
+        from ratchet.formats.json.repairs import Repairs
 
         columns = self._for_decoder(with_document_path(self.document, self.written), use)
-        decoder = GuardedJson(JsonDecoder(columns, self.rows, self.quoted_numbers))
+        exact = JsonDecoder(columns, self.rows, self.quoted_numbers, empty_as_null=self.empty_as_null)
+        decoder = GuardedJson(exact, Repairs(self.nan_as_null, self.replace_surrogates))
         if self.registry is None:
             return decoder
         from ratchet.formats.json.framed import RegisteredJson

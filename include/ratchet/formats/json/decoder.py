@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import re
 import sys
-from functools import cached_property, partial
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -24,7 +24,7 @@ import pyarrow.compute as pc
 from msgspec import Raw
 
 from ratchet.formats.alternatives import choose
-from ratchet.formats.cells import NULL, Cell, Cells, elements_of, members_of, raw_of
+from ratchet.formats.cells import NULL, Cell, Cells, can_be_empty, elements_of, members_of, raw_of
 from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.columnar.fallback import Row, ValueRows, merge_with_fallback
 from ratchet.formats.json.paths import RowsOf, path_of, paths_of, raw_field
@@ -66,9 +66,16 @@ _BRACKET = re.compile(rb"[\[\]{}]")
 class JsonDecoder:
     """Decodes one row from each value, or with `rows="array"` from each array element."""
 
-    def __init__(self, columns: tuple[Column, ...], rows: RowsOf = "object", quoted_numbers: bool = False):
+    def __init__(
+        self,
+        columns: tuple[Column, ...],
+        rows: RowsOf = "object",
+        quoted_numbers: bool = False,
+        *,
+        empty_as_null: bool = False,
+    ):
         self.columns = columns
-        self._quoted_numbers = quoted_numbers
+        self._quoted_numbers, self._empty_as_null = quoted_numbers, empty_as_null
         self._rows: RowsOf = rows
         self._paths = [path_of(column) for column in columns]
         self._schema = arrow_schema(columns)
@@ -89,7 +96,7 @@ class JsonDecoder:
 
     def _read(self, value: bytes, present: set[str]) -> ValueRows:
         """Like `read`. If the value is valid, add the columns whose field is an explicit null to `present`."""
-        reader = _JsonCells(self._quoted_numbers)
+        reader = _JsonCells(self._quoted_numbers, self._empty_as_null)
         rows: list[Row] = []
         for number, raw in enumerate(self._objects(value)):
             where = f"row {number}, column" if self._rows == "array" else "column"
@@ -162,15 +169,20 @@ def _is_worth_scanning(values: pa.BinaryArray) -> bool:
 
 
 class _JsonCells(Cells):
-    """Reads quoted numbers if the spec allows them, and otherwise names the declaration that a number needs."""
+    """Reads quoted numbers and empty texts if the spec allows them, and names the declaration that a number needs."""
 
-    def __init__(self, quoted_numbers: bool):
+    def __init__(self, quoted_numbers: bool, empty_as_null: bool):
         super().__init__()
-        self._quoted_numbers = quoted_numbers
+        self._quoted_numbers, self._empty_as_null = quoted_numbers, empty_as_null
         self.nulls: list[str] = []
         """The columns whose field was an explicit null."""
 
+    def is_null(self, kind: Type, raw: bytes | None) -> bool:
+        return raw == NULL or (self._empty_as_null and raw == b'""' and not can_be_empty(kind))
+
     def of_json(self, kind: Type, raw: bytes) -> Cell:
+        if self.is_null(kind, raw):
+            return None
         if isinstance(kind, Timestamp) and kind.unit is None and not kind.patterns:
             digits = raw.strip(b'"').partition(b".")[0]
             if digits.isdigit() and 9 <= len(digits) <= 20:
@@ -204,7 +216,12 @@ def _cell(
 ) -> Cell:
     """Read one column from an object. Raises NoRow if the field does not fit."""
     if column.earlier:
-        path = choose(paths_of(column), partial(raw_field, row), None, NULL)
+
+        def field(each: tuple[str, ...]) -> bytes | None:
+            raw = raw_field(row, each)
+            return NULL if reader.is_null(column.type, raw) else raw
+
+        path = choose(paths_of(column), field, None, NULL)
     try:
         parsed = row
         if path:

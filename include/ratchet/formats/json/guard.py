@@ -14,6 +14,7 @@ from ratchet.formats.connect.logical_types import parse_json
 from ratchet.formats.connect.records import json_record, split_embedded
 from ratchet.formats.connect.schema import UNKNOWN, Schema
 from ratchet.formats.json.paths import path_of, paths_of
+from ratchet.formats.json.repairs import Repairs
 from ratchet.formats.object_columns import ABSENT, chosen_path, field_at
 from ratchet.formats.port import Decoded, Decoder
 from ratchet.formats.regrouping import decode_part, errors_of, merge
@@ -24,10 +25,10 @@ _REMEDY = "use KafkaConnect(…), or Debezium(…) for change events"
 
 
 class GuardedJson:
-    """Removes byte-order marks, and rejects Kafka Connect records that would be misread as plain JSON."""
+    """Removes byte-order marks, applies repairs, and rejects Kafka Connect records that would be misread as JSON."""
 
-    def __init__(self, decoder: Decoder):
-        self.columns, self._decoder = decoder.columns, decoder
+    def __init__(self, decoder: Decoder, repairs: Repairs):
+        self.columns, self._decoder, self._repairs = decoder.columns, decoder, repairs
         self._fields = [column for column in self.columns if path_of(column)]
         self._payload = [column for column in self._fields if any(path[0] == "payload" for path in paths_of(column))]
         self._reads_envelope = any(path[0] in ("schema", "payload") for c in self._fields for path in paths_of(c))
@@ -35,6 +36,7 @@ class GuardedJson:
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         if pc.any(pc.starts_with(values, BOM_UTF8)).as_py():
             values = pa.array([value.removeprefix(BOM_UTF8) for value in values.to_pylist()], pa.binary())
+        values = self._repairs.of_batch(values)
         decoded = self._decoder.decode(values, headers)
         rejected = {n: error for n in self._suspects(values, decoded) if (error := self._problem(values[n].as_py()))}
         if not rejected:
@@ -43,7 +45,7 @@ class GuardedJson:
         return merge([decode_part(self._decoder, values, headers, others)], len(values), rejected)
 
     def all_fields(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[object]:
-        texts = [value.removeprefix(BOM_UTF8) for value in values.to_pylist()]
+        texts = [self._repairs.of_value(value.removeprefix(BOM_UTF8)) for value in values.to_pylist()]
         if self._payload:
             # An embedded Kafka Connect schema is not data.
             texts = [b'{"payload":%b}' % parts[1] if (parts := split_embedded(text)) else text for text in texts]

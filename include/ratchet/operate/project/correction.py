@@ -1,4 +1,4 @@
-"""Replaces inferred column types that fail to decode the sample."""
+"""Replaces inferred column types and format options that fail to decode the sample."""
 
 # pyarrow has no type annotations.
 # pyright: reportUnknownMemberType=false, reportUnknownParameterType=false
@@ -24,6 +24,7 @@ from ratchet.formats.port import Decoded, Use
 from ratchet.formats.protobuf import Protobuf
 from ratchet.formats.unwrapping import decoder_of
 from ratchet.formats.value_types import decimal_type
+from ratchet.operate.project.tolerances import all_tolerances, needed_tolerances, tolerance_notes
 from ratchet.spec import types
 from ratchet.spec.columns import Column
 from ratchet.spec.source import DeletionColumns
@@ -45,6 +46,19 @@ def decoding(kind: str, arguments: Mapping[str, Any], use: Use, values: Any, hea
         return decoder_of(declared, replace(use, deletions=deletions)).decode(values, headers)
 
     return decode
+
+
+def fit(
+    columns: Sequence[Column], kind: str, arguments: Mapping[str, Any], use: Use, *arrays: Any
+) -> tuple[list[Column], dict[str, Any], list[str]]:
+    """Return the columns and arguments with which the named format reads the most of a sample, and notes on changes."""
+    columns, notes = correct(columns, decoding(kind, {**arguments, **all_tolerances(kind)}, use, *arrays))
+
+    def count_errors(options: Mapping[str, object]) -> int:
+        return len(decoding(kind, {**arguments, **options}, use, *arrays)(columns).errors.drop_null())
+
+    needed = needed_tolerances(kind, count_errors)
+    return columns, {**arguments, **needed}, notes + tolerance_notes(needed)
 
 
 def correct(columns: Sequence[Column], decode: Decode) -> tuple[list[Column], list[str]]:

@@ -18,7 +18,7 @@ from ratchet.formats.registry.client import Registry, Version
 from ratchet.formats.registry.framing import Framed, Framing
 from ratchet.operate.project.avro_records import avro_records
 from ratchet.operate.project.columns import format_of, infer_schema, messages_of
-from ratchet.operate.project.correction import correct, decoding
+from ratchet.operate.project.correction import fit
 from ratchet.operate.project.omissions import outline
 from ratchet.operate.project.sampling import json_objects, suggest_value
 from ratchet.operate.project.shapes import AS_LOG, MARKER, Shape, classify
@@ -73,7 +73,7 @@ def _suggest_plain(
     if len(values):
         # The trial of the finished draft reports such an error.
         with suppress(RatchetError):
-            inferred, corrections = correct(inferred, decoding(kind, arguments, use, values, headers))
+            inferred, arguments, corrections = fit(inferred, kind, arguments, use, values, headers)
             remarks += corrections
     notes = (f"columns: {newest}", *remarks)
     return Suggestion(", ".join(map(str, inferred)), kind, arguments, notes, sampled_rows=rows)

@@ -19,14 +19,16 @@ from ratchet.formats.connect.records import json_record
 from ratchet.formats.connect.schema import UNKNOWN
 from ratchet.formats.coverage import format_path
 from ratchet.formats.json.paths import path_of
+from ratchet.formats.json.repairs import Repairs
 from ratchet.formats.port import NoRow, Use
 from ratchet.formats.wrappers import detect, unwrap
 from ratchet.operate.project.avro_records import schema_ids
-from ratchet.operate.project.correction import correct, decoding
+from ratchet.operate.project.correction import fit
 from ratchet.operate.project.inference import columns_of, field_types, with_nested_types
 from ratchet.operate.project.shapes import AMBIGUOUS, MARKER, Shape, classify
 from ratchet.operate.project.suggestion import Suggestion
 from ratchet.operate.project.table_keys import with_key
+from ratchet.operate.project.tolerances import without_empty_texts
 from ratchet.operate.project.topic_sample import Choices, Sample
 from ratchet.spec.columns import Column
 from ratchet.spec.unwrap import DEFAULT_LIMIT, FRAMINGS
@@ -34,6 +36,7 @@ from ratchet.spec.unwrap import DEFAULT_LIMIT, FRAMINGS
 _Values = Sequence[tuple[int, bytes]]
 """Values with the numbers of their records."""
 _MAX_LAYERS = 5
+_REPAIRS = Repairs(nan_as_null=True, replace_surrogates=True)
 _NO_SCHEMA = (
     "The events have no schema. Check the types: decimals look like strings, and dates and times like integers."
 )
@@ -42,7 +45,7 @@ _NO_SCHEMA = (
 def suggest(sample: Sample, choices: Choices) -> Suggestion:
     """Suggest a source for JSON records that agrees with the user's choices."""
     steps, values = _unwrapped(list(sample.numbered("value").items()))
-    records, is_array = _rows(values)
+    records, is_array = _rows([(number, _REPAIRS.of_value(value)) for number, value in values])
     if not records:
         framed = any(step in FRAMINGS for step in steps) or schema_ids(sample, "value")
         note = "The values have a schema header and are not JSON. Use --registry, or declare Avro or Protobuf by hand."
@@ -78,6 +81,7 @@ def suggest_value(
     lacks_schema = shape.deletions and kind != "Json" and any(row.schema is UNKNOWN for row in rows)
     notes, ignored = [_NO_SCHEMA] if lacks_schema else [], list[str]()
     if not columns:
+        rows = without_empty_texts(rows) if kind == "Json" else rows
         # A deleted row may have fillers in place of its values, so they decide only the types of its own fields.
         fields = field_types([row for row in rows if not row.deleted or row.schema is not UNKNOWN])
         fields |= {path: each for path, each in field_types(rows).items() if path not in fields}
@@ -94,8 +98,8 @@ def suggest_value(
             fields, reasons = with_nested_types(fields, rows)
             notes += reasons
         declared = columns_of(fields)
-        if len(arrays[0]):
-            declared, corrections = correct(declared, decoding(kind, options, use, *arrays))
+        if declared and len(arrays[0]):
+            declared, options, corrections = fit(declared, kind, options, use, *arrays)
             notes += corrections + _guesses(declared, rows)
         columns = ", ".join(map(str, declared)) or None
     payloads = [

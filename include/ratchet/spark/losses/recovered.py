@@ -22,7 +22,8 @@ from ratchet.spec.source import Topic
 from ratchet.spec.types import Decimal, is_scalar
 
 _ENCODING_OPTIONS = frozenset(
-    {"unwrap", "unwrap_limit", "rows", "quoted_numbers", "decimals", "times", "infinity", "time_patterns"}
+    {"unwrap", "unwrap_limit", "rows", "quoted_numbers", "decimals", "times", "infinity"}
+    | {"time_patterns", "empty_as_null", "nan_as_null", "replace_surrogates"}
 )
 """The options whose correction makes a dead letter readable without moving its fields."""
 
