@@ -26,7 +26,7 @@ def test_json_is_kept_exactly(monkeypatch, scans, rows):
     result = opened(Json("id int", rows=rows, document="raw"), [b"[%b]" % v if rows == "array" else v for v in values])
     assert documents(result) == [json.loads(each, parse_float=Decimal) for each in good]
     assert result.dead["_offset"].to_pylist() == [1, 2, 3, 4]
-    assert result.drift.columns == "fee decimal(38,25), raw_2 string from raw, to json" and not result.drift.vanished
+    assert result.drift.columns == "fee decimal(28,25), raw_2 string from raw, to json" and not result.drift.vanished
 
 
 def test_connect_records_are_still_rejected_as_plain_json():

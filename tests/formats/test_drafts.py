@@ -4,6 +4,7 @@ import runpy
 from base64 import b64encode
 from decimal import Decimal
 from io import BytesIO
+from random import Random
 from types import SimpleNamespace
 from uuid import uuid4
 
@@ -23,6 +24,7 @@ from ratchet.operate.project.layout import Layout
 from ratchet.operate.project.topic_sample import Sample
 from ratchet.source.port import SCHEMA
 from ratchet.testing import Record, Sandbox
+from ratchet.testing.records import batch_of
 
 from . import test_columns_command
 from .connect_records import array, change, change_schema, decimal, plain, struct, temporal
@@ -100,7 +102,12 @@ def test_every_field_name_reaches_postgresql(init, postgres):
     ("sent", "kind", "stored"),
     [
         (Decimal("0.00012345678901234567"), "double", 0.00012345678901234567),
-        (Decimal("0.1234567890123456789012"), "decimal(38,22)", None),
+        (Decimal("0.1234567890123456789012"), "decimal(25,22)", None),
+        (20.123456789012344, "double", None),
+        (Decimal("0.10000000000000001"), "double", 0.1),
+        (Decimal("12345678901234.56"), "decimal(23,6)", None),
+        (Decimal("19.99"), "decimal(18,6)", None),
+        (Decimal("0.00000123"), "decimal(17,9)", None),
         (Decimal("1" * 33 + ".25"), "decimal(38,5)", None),
         (1e300, "double", None),
         (18446744073709551611, "decimal(20,0)", None),
@@ -114,6 +121,13 @@ def test_every_field_name_reaches_postgresql(init, postgres):
 def test_json_types_hold_the_sample(init, sent, kind, stored):
     draft = init([{"x": sent}])
     assert (draft.types, draft.rows) == ({"x": kind}, [{"x": stored or sent}])
+
+
+def test_sensor_readings_beyond_the_sample_are_read(init):
+    random = Random(1)
+    readings = [{"x": random.gauss(20, 8)} for _ in range(20_000)]
+    opened = Envelope(init(readings[:200]).spec.source).open(batch_of(readings))
+    assert opened.rows.select(["x"]).to_pylist() == readings
 
 
 VARIABLE = struct(scale=plain("int32"), value=plain("bytes")) | {"name": "io.debezium.data.VariableScaleDecimal"}

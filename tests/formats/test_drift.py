@@ -163,7 +163,14 @@ def test_hostile_fields_are_bounded_and_printable():
 
 @pytest.mark.parametrize(
     ("first", "second", "kind"),
-    [(1, 2.5, "decimal(38,9)"), ("2026-03-01T00:00Z", "soon", "string"), (1, [1], "json"), (True, False, "boolean")],
+    [
+        (1, 2.5, "decimal(18,6)"),
+        (2.5, 0.00000123, "decimal(21,9)"),
+        (2.5, 1 / 3, "double"),
+        ("2026-03-01T00:00Z", "soon", "string"),
+        (1, [1], "json"),
+        (True, False, "boolean"),
+    ],
 )
 def test_tasks_are_combined(first, second, kind):
     tallies = Tally(), Tally()

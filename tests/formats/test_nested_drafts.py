@@ -22,7 +22,7 @@ ODD_NAMES = ["a b", "a.b", 'a"b', "a`b", "a, b", "a>", "from", "größe", "_offs
 DOCUMENTED = rows(section(ROOT / "docs/reference/generated-specs.md", "### Nested JSON"))
 CASES = [
     ([[[1], [], None], [[None, 2]]], "array<array<bigint>>", None),
-    ([[None, {"a": 1.5}, {}], [{"a": 2}]], "array<struct<a: decimal(38,9)>>", None),
+    ([[None, {"a": 1.5}, {}], [{"a": 2}]], "array<struct<a: decimal(18,6)>>", None),
     ([["a", None], []], "array<string>", None),
     ([{"line1": "a", "sha256": "b"}], "struct<line1: string, sha256: string>", None),
     ([{"a": None, "b": True}], "struct<a: json, b: boolean>", "x.a is json, because the sample has no value"),

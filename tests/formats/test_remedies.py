@@ -67,8 +67,14 @@ def test_base64_decimal():
     reason = read(Topic("t", value=Json("v decimal(9,2)")), {"v": "B88="})
     assert reason == 'column v: found "B88=", wanted decimal(9,2)' and "KafkaConnect(…)" in remedy_for(reason)
     assert read(Topic("t", value=KafkaConnect("v decimal(9,2)")), {"v": "B88="}) == Decimal("19.99")
-    for other in ("n/a", "1,50", "123456789012", 1.234):
+    for other in ("n/a", "1,50"):
         assert remedy_for(read(Topic("t", value=Json("v decimal(9,2)")), {"v": other})) is None
+
+
+@pytest.mark.parametrize("sent", ["123456789012", 1.234])
+def test_decimal_with_too_many_digits(sent):
+    assert "Raise its precision" in remedy_for(read(Topic("t", value=Json("v decimal(9,2)")), {"v": sent}))
+    assert read(Topic("t", value=Json("v decimal(15,3)")), {"v": sent}) == Decimal(str(sent))
 
 
 def test_init_notes_base64_decimals_and_local_times(init):

@@ -25,7 +25,7 @@ VALUES = [
     b'{"id": 2, "customerName": null, "amount": 3, "at": "2024-05-02T10:00:00+02:00", "open": false, "more": [1]}',
 ]
 COLUMNS = (
-    "id bigint, customer_name string from customerName, amount decimal(38,9), at timestamp, open boolean, more json"
+    "id bigint, customer_name string from customerName, amount decimal(18,6), at timestamp, open boolean, more json"
 )
 
 

@@ -2,6 +2,7 @@
 
 import re
 import sys
+from decimal import Decimal
 
 import pytest
 
@@ -50,3 +51,11 @@ def test_deletions_pass_through(draft_of, session):
     keys = [{"id": 1}, {"id": 2}, {"id": 1}]
     spec = draft_of(values, "--transform", keys=keys).spec
     assert run(spec, list(map(Record, values, keys)), spark=session)["t"] == [{"id": 2, "v": 2}]
+
+
+@pytest.mark.slow
+def test_products_of_inferred_decimals_are_exact(init, session):
+    draft = init([{"price": Decimal("0.00000123"), "fee": Decimal("19.99"), "qty": 3}])
+    schema = ", ".join(f"{name} {kind}" for name, kind in draft.types.items())
+    products = session.createDataFrame(draft.rows, schema).selectExpr("price * qty", "fee * qty", "price * fee")
+    assert tuple(products.first()) == (Decimal("0.00000369"), Decimal("59.97"), Decimal("0.0000245877"))

@@ -23,15 +23,17 @@ _EXACT: dict[type, types.Type] = {
     UUID: types.UUID,
 }
 _PRECISION = 38
-_MIN_SCALE = 9
-"""Later records may have more decimal places than the sample."""
-_MAX_AMOUNT_SCALE = 18
-"""A number with more decimal places is probably a printed double."""
+_CENTS_SCALE, _AMOUNT_SCALE, _RATE_SCALE = 4, 6, 9
+"""Numbers with up to 4 decimal places get 6 and others at least 9, because later records may have more."""
+_AMOUNT_PRECISION, _RATE_PRECISION, _SPARE_DIGITS = 18, 17, 3
+"""Spark rounds a product of more than 38 digits to as few as 6 places, and counts 21 digits for a bigint factor."""
+_DOUBLE_DIGITS, _MAX_SCALE = 16, 18
+"""A number with so many significant digits, or with more decimal places, is probably a printed double."""
 
 
 def decimal_type(numbers: Sequence[Decimal], min_scale: int) -> types.Decimal | None:
     """Return a decimal type that holds all numbers, with at least `min_scale` if there is room."""
-    room = _PRECISION - max([0, *(number.adjusted() + 1 for number in numbers if number)])
+    room = _PRECISION - _whole_digits(numbers)
     scale = max(map(_scale, numbers), default=0)
     return types.Decimal(_PRECISION, max(scale, min(min_scale, room))) if scale <= room else None
 
@@ -58,12 +60,29 @@ def value_type(values: list[Any]) -> types.Type:
 
 
 def _fraction_type(numbers: list[Decimal]) -> types.Type:
-    written = max(-int(number.as_tuple().exponent) for number in numbers)
-    exact = decimal_type(numbers, min(max(written, _MIN_SCALE), _MAX_AMOUNT_SCALE))
-    is_amount = exact is not None and exact.scale <= _MAX_AMOUNT_SCALE
-    if not is_amount and all(Decimal(repr(float(number))) == number for number in numbers):
+    """Return double for printed doubles, and otherwise a decimal with room for larger values and for products."""
+    exact = decimal_type(numbers, 0)
+    is_long = any(
+        _scale(each) > _CENTS_SCALE and each.adjusted() + 1 + _scale(each) >= _DOUBLE_DIGITS for each in numbers
+    )
+    if (is_long or exact is None or exact.scale > _MAX_SCALE) and all(map(_is_printed_double, numbers)):
         return types.DOUBLE
-    return exact or types.STRING
+    if exact is None:
+        return types.STRING
+    written = min(max(-int(number.as_tuple().exponent) for number in numbers), _MAX_SCALE)
+    scale, precision = (_AMOUNT_SCALE, _AMOUNT_PRECISION) if written <= _CENTS_SCALE else (_RATE_SCALE, _RATE_PRECISION)
+    digits = _whole_digits(numbers)
+    scale = max(exact.scale, min(max(written, scale), _PRECISION - digits))
+    return types.Decimal(min(max(precision, digits + _SPARE_DIGITS + scale), _PRECISION), scale)
+
+
+def _is_printed_double(number: Decimal) -> bool:
+    """Return whether the number is a double in its shortest form, or as C's `%.17g` prints it."""
+    return number in (Decimal(repr(float(number))), Decimal(f"{float(number):.17g}"))
+
+
+def _whole_digits(numbers: Sequence[Decimal]) -> int:
+    return max([0, *(number.adjusted() + 1 for number in numbers if number)])
 
 
 def _scale(number: Decimal) -> int:

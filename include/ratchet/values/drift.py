@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any
@@ -183,7 +184,11 @@ def _wider(first: str | None, second: str | None) -> str | None:
     elif all(each in ("smallint", "int", "bigint") for each in kinds):
         kind = "bigint"
     elif all(each == "bigint" or each.startswith("decimal") for each in kinds):
-        kind = max(kinds - {"bigint"}, key=lambda each: (len(each), each))
+        sizes = [[*map(int, re.findall(r"\d+", each))] for each in kinds - {"bigint"}]
+        scale = max(places for _, places in sizes)
+        kind = f"decimal({min(max(digits - places for digits, places in sizes) + scale, 38)},{scale})"
+    elif all(each in ("bigint", "double") or each.startswith("decimal") for each in kinds):
+        kind = "double"
     elif len(kinds) > 1:
         kind = "json"
     return " ".join([name, kind, *source])

@@ -24,6 +24,7 @@ _NUL = ("text with U+0000", "a header's name with U+0000")
 _EPOCH_NUMBER = re.compile(r'"?([0-9]{9,20})(\.[0-9]+)?"?')
 _WITH_UNIT = re.compile(r"timestamp\((\w+)\)( strict)?(; the value is outside .*)?")
 _QUOTED_BASE64 = re.compile(r'"(?![0-9]+")(?=.{4,24}")([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?"')
+_NUMBER = re.compile(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 _DECIMAL = re.compile(r"decimal\(\d+,\d+\)")
 _WITHOUT_UNIT = re.compile(r"(timestamp|date)( strict)?(; declare the unit .*)?")
 _DIGIT_PATTERNS = {8: "%Y%m%d", 12: "%Y%m%d%H%M", 14: "%Y%m%d%H%M%S", 17: "%Y%m%d%H%M%S%f"}
@@ -76,6 +77,11 @@ def remedy_for(reason: str) -> str | None:
         unit = probable_unit(len(number[1]))
         if unit != declared[1]:
             return f"The numbers in column {column} are probably not {declared[1]}. Declare timestamp({unit})"
+    if _DECIMAL.fullmatch(wanted) and _NUMBER.fullmatch(found):
+        return (
+            f"Column {column} has more digits than {wanted} holds. Raise its precision, and its scale if the digits "
+            "are decimal places, in the format and the sinks"
+        )
     if _DECIMAL.fullmatch(wanted) and _QUOTED_BASE64.fullmatch(found):
         return (
             f"Column {column} may have Kafka Connect's base64 decimals. If so, read them with KafkaConnect(…) in place "
