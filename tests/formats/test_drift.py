@@ -138,6 +138,15 @@ def test_sample_covers_the_batch(has_field):
     assert drift.columns == "new bigint" and drift.sampled == 100
 
 
+@pytest.mark.parametrize(("count", "every"), [(100, 4), (11, 11), (25, 25)])
+def test_large_records_are_sampled(count, every):
+    for first in range(every):
+        orders = ({"id": n, "coupon": "a"} if n % every == first else {"id": n} for n in range(count))
+        records = [{"order": order, "text": "x" * 10_000} for order in orders]
+        drift = opened(Json("order struct<id: int>, text string"), records).drift
+        assert [each.field for each in drift.undeclared] == ["order.coupon"]
+
+
 def test_later_batches_are_sampled():
     envelope, tally = Envelope(Topic("orders", value=Json("id int"))), Tally()
     for record in ({"a": 1}, {"a": 1}, {"a": 1, "b": True}):

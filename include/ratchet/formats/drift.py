@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 
 from ratchet.formats.connect.columns import Record
@@ -32,6 +33,8 @@ _FIRST_VALUES, _LATER_VALUES = 100, 6
 """The sample sizes of a task's first batch, which covers a small transaction completely, and of each later one."""
 _FIRST_BYTES, _SHARE = 2**16, 1 / 1000
 """Large values are sampled less often: a task's budget starts at this size and grows by this share of its input."""
+_MIN_VALUES = 25
+"""A task samples this many values whatever their size."""
 _MAX_NAME_LENGTH = 200
 _GOLDEN_RATIO = (1 + math.sqrt(5)) / 2
 """Its multiples spread evenly over a batch and, unlike a fixed stride, do not miss a field of every n-th record."""
@@ -66,7 +69,7 @@ class DriftDetector:
         )
         self._declaration = sha256(repr(declared).encode()).hexdigest()[:8]
         self._budget: float = _FIRST_BYTES
-        self._sample_size, self._sampled = _FIRST_VALUES, 0
+        self._sample_size, self._owed, self._sampled = _FIRST_VALUES, _MIN_VALUES, 0
         self._fields: dict[Path, _Occurrences] = {}
         self._settled: dict[Path, str] = {}
         """The declarations that were inferred from a large sample, which later batches reuse."""
@@ -84,16 +87,19 @@ class DriftDetector:
         """Return the indexes of the valid values to sample. The last one is always among them."""
         parents, size = decoded.parents.to_numpy(), values.total_values_length
         self._budget = min(self._budget + size * _SHARE, _FIRST_BYTES)
-        if not len(parents) or self._budget <= 0:
+        if not len(parents) or (self._budget <= 0 and self._owed <= 0):
             return []
         average = max(size / len(values), 1)
         # Half of the budget is left for later batches.
-        count = min(math.ceil(self._budget / 2 / average), self._sample_size)
+        count = max(min(math.ceil(self._budget / 2 / average), self._sample_size), self._owed)
         self._sample_size = max(self._sample_size - count, _LATER_VALUES)
+        parents = parents[np.diff(parents, append=-1) != 0]
         if count < len(parents):
             parents = parents[[-1 - int(step * _GOLDEN_RATIO % 1 * len(parents)) for step in range(count)]]
         indexes = sorted(set(parents.tolist()))
-        self._budget -= len(indexes) * average
+        # The minimum leaves no debt, which would keep later batches from being sampled.
+        self._budget -= len(indexes) * average if self._owed < count else 0
+        self._owed -= len(indexes)
         return indexes
 
     def examine(self, rows: Iterable[Record], coverage: Coverage) -> None:
