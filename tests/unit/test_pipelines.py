@@ -177,6 +177,7 @@ def test_an_error_names_the_field(changes, field):
             "Topic.begin: 9223372036854775808 is not a valid offset for",
         ),
         (lambda: Json("id bigint, id int"), "'id' is declared twice"),
+        (lambda: Json(f"id {'array<' * 33}int{'>' * 33}"), "'id' has types nested more than 32 levels deep"),
         (lambda: Json("id serial"), "unknown type 'serial'"),
         (lambda: Json("id decimal(40,2)"), r"unknown type 'decimal\(40,2\)'.* p ≤ 38, .*\(seconds\|millis\|"),
         (lambda: Json("_offset bigint"), "not a legal column name"),

@@ -161,6 +161,10 @@ class _NoType(Exception):
     """Here begins no type."""
 
 
+class _TooDeep(Exception):
+    """A type is nested more than DEEPEST levels deep."""
+
+
 class _Parser:
     """Reads one declaration from left to right."""
 
@@ -238,6 +242,10 @@ class _Parser:
         start = self._at
         try:
             return self._type(0)
+        except _TooDeep:
+            raise SpecError(
+                f"column {name!r} has types nested more than {DEEPEST} levels deep. Declare the inner part as json"
+            ) from None
         except _NoType:
             begin = self._tokens[start].start if start < len(self._tokens) else len(self._ddl)
             decimal, timestamp = "decimal(p,s) with s ≤ p ≤ 38", f"timestamp({'|'.join(get_args(Unit))})"
@@ -264,7 +272,7 @@ class _Parser:
         token = self._take()
         word = token.text.lower() if token.kind == "word" else ""
         if depth > DEEPEST:
-            raise _NoType
+            raise _TooDeep
         match word:
             case "decimal":
                 return self._decimal()
