@@ -16,6 +16,7 @@ from fastavro import schemaless_reader
 from fastavro.read import SchemaResolutionError
 from numpy.typing import NDArray
 
+from ratchet.formats.avro.branches import BRANCH, branch_paths, with_branches
 from ratchet.formats.avro.columns import vector
 from ratchet.formats.avro.program import Leaf, Program
 from ratchet.formats.avro.schema import Schema, reader_of, schema_of
@@ -52,14 +53,16 @@ class SchemaReader:
         self.program = Program(schema)
         read = reader or schema
         only = path_of(columns[0]) if len(columns) == 1 else ()
-        self._wrap = only[0] if len(only) == 1 and not read.is_record else None
+        self._wrap = only[0] if len(only) == 1 and only != (BRANCH,) and not read.is_record else None
+        self._branches = branch_paths(columns)
         root = connect.from_avro(schema, reader)
         self.connect_schema = root if self._wrap is None else connect.Schema("struct", fields={self._wrap: root})
         self.converts = any(
             _needs_conversion(c.type, self.connect_schema.at(path)) for c in columns for path in paths_of(c)
         )
         """Whether a column takes a field that has a logical type of Kafka Connect."""
-        self._leaves = self._vectorized_leaves() if reader is None and (schema.is_record or self._wrap) else None
+        is_scannable = reader is None and (schema.is_record or self._wrap) and not self._branches
+        self._leaves = self._vectorized_leaves() if is_scannable else None
 
     def _vectorized_leaves(self) -> list[Leaf | None] | None:
         """Return each column's leaf (None for a missing field), or None if any column needs fastavro."""
@@ -104,9 +107,12 @@ class SchemaReader:
     def value(self, data: bytes) -> object:
         """Parse a value that passed the scan. Returns NoRow if fastavro rejects it."""
         try:
+            reader = None if self._reader is None else self._reader.root
             result: object = schemaless_reader(
-                BytesIO(data), self.schema.root, None if self._reader is None else self._reader.root
+                BytesIO(data), self.schema.root, reader, return_record_name=bool(self._branches)
             )
+            result = result if self._wrap is None else {self._wrap: result}
+            return with_branches(result, self._branches) if self._branches else result
         except SchemaResolutionError as error:
             assert self._reader is not None, "without a reader's schema nothing is resolved"
             return NoRow(
@@ -115,7 +121,6 @@ class SchemaReader:
             )
         except _UNREADABLE as error:
             return NoRow(f"the value: found no {self._label} ({excerpt(str(error))}), wanted {WANTED}")
-        return result if self._wrap is None else {self._wrap: result}
 
     def all_fields(self, data: bytes) -> object:
         # A reader's schema would hide the fields that it lacks.

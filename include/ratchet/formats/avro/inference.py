@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
+from ratchet.formats.avro.branches import BRANCH
 from ratchet.formats.avro.schema import WRITER_DEFAULT, Node, Schema, type_name
 from ratchet.formats.registry.inference import (
     ELEMENT,
@@ -22,14 +23,17 @@ from ratchet.spec.types import (
     DOUBLE,
     FLOAT,
     INT,
+    JSON,
     STRING,
     TIME,
     TIMESTAMP,
     UUID,
+    WIDER,
     Array,
     Decimal,
     Map,
     Member,
+    Struct,
     Type,
 )
 
@@ -139,5 +143,31 @@ class _Inferrer:
         if not others:
             raise UnsupportedType("it is always null")
         description = "a union of " + " and ".join(map(type_name, others))
+        if len(others) > 1 and all(map(self._is_record, others)):
+            self._builder.remark(path, f"it is {description}; {BRANCH} has the name of each value's record")
+            return self._merged(others, path), len(others) < len(branches)
         kinds = [self._type(branch, path)[0] for branch in others]
         return self._builder.one_of(kinds, description), len(others) < len(branches)
+
+    def _is_record(self, node: Node) -> bool:
+        declared = self._resolved(node)
+        return isinstance(declared, dict) and declared["type"] in ("record", "error")
+
+    def _resolved(self, node: Node) -> Node:
+        return self._schema.named.get(type_name(node), node)
+
+    def _merged(self, branches: list[Any], path: Path) -> Struct:
+        """Return a struct with the name of the branch and the fields of all branches, which are records."""
+        fields: dict[str, list[Member]] = {BRANCH: [Member(BRANCH, STRING, nullable=False)] * len(branches)}
+        for record in (cast("dict[str, Any]", self._resolved(branch)) for branch in branches):
+            if record["name"] in self._ancestors:
+                raise UnsupportedType(RECURSIVE_TYPE)
+            for member in self._builder.members(path, self._fields(record)):
+                fields.setdefault(member.name, []).append(member)
+
+        def common(members: list[Member]) -> InferredType:
+            kinds = [member.type for member in members]
+            fitting = (a for a in kinds if all(a == b or a in WIDER.get(b, ()) for b in kinds))
+            return next(fitting, JSON), len(members) < len(branches) or any(member.nullable for member in members)
+
+        return self._builder.struct(path, ((name, lambda _, each=each: common(each)) for name, each in fields.items()))
