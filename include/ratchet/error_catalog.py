@@ -439,6 +439,18 @@ EXPLAINED = (
         ),
     ),
     Explanation(
+        errors.MisreadTime,
+        "A time would be stored in the wrong unit or zone.",
+        "The record named in the message has a number that is no Unix time in the declared unit, or a time without a "
+        "zone that decides dates outside UTC.",
+        "the slice is rejected and nothing is committed; the pipeline halts after `max_failures` runs",
+        (
+            "Declare the unit, pattern or `timezone` that the message names.",
+            "Deploy the change, and run `ratchet retry NAME` if the pipeline is halted.",
+            "If earlier records were misread too, run `ratchet replay NAME --stale`.",
+        ),
+    ),
+    Explanation(
         errors.UnappliedChange,
         "A change cannot be applied to an `Upsert`.",
         "The record named in the message changes or deletes a source row, but it was rejected, and no later record "

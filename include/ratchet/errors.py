@@ -193,6 +193,12 @@ class BadRow(TransformError):
     code = "RAT-508"
 
 
+class MisreadTime(BadRow):
+    """A record's time would be stored in the wrong unit or zone; declare the one that the producer uses."""
+
+    code = "RAT-510"
+
+
 class UnappliedChange(BadRow):
     """A change of a source row cannot be applied, so an Upsert would keep the old row; follow the message."""
 

@@ -26,7 +26,7 @@ from ratchet import (
     Text,
     Topic,
 )
-from ratchet.errors import SpecError
+from ratchet.errors import MisreadTime, SpecError
 from ratchet.formats.envelope import Envelope
 from ratchet.formats.port import Use
 from ratchet.formats.projection import project
@@ -218,20 +218,24 @@ def pipeline(value, **options):
     return Pipeline(name="p", source=Topic("t", value=value), sinks=[Append("t", columns="v timestamp")], **options)
 
 
-def warnings(spec, records):
-    return [message for drift in run(spec, records).drift for message in drift.describe_suspect_times()]
+def halts(spec, records):
+    try:
+        run(spec, records)
+    except MisreadTime as error:
+        return [str(error)]
+    return []
 
 
 @pytest.mark.parametrize("name", sorted(FORMATS.keys() - {"debezium"}))
-def test_warning_ends_when_the_zone_is_declared(name):
+def test_halt_ends_when_the_zone_is_declared(name):
     value, encode = text_formats("timestamp")[name]
     records = [encode("2026-03-02 01:30:00")]
-    (warning,) = warnings(pipeline(value), records)
+    (halt,) = halts(pipeline(value), records)
     setting = f"data={type(value.data).__name__}" if isinstance(value, CloudEvents) else f"value={type(value).__name__}"
-    assert f'set {setting}(…, timezone="{ZONE}")' in warning and 'timezone="UTC"' in warning
+    assert f'set {setting}(…, timezone="{ZONE}")' in halt and 'timezone="UTC"' in halt
     for zone in (ZONE, "UTC"):
-        assert warnings(pipeline(text_formats("timestamp", timezone=zone)[name][0]), records) == []
-    assert warnings(pipeline(value), [encode("2026-03-02 01:30:00Z")]) == []
+        assert halts(pipeline(text_formats("timestamp", timezone=zone)[name][0]), records) == []
+    assert halts(pipeline(value), [encode("2026-03-02 01:30:00Z")]) == []
 
 
 @pytest.mark.parametrize(
@@ -241,26 +245,34 @@ def test_warning_ends_when_the_zone_is_declared(name):
         (Json("v timestamp"), {"v": "2026-03-02 01:30"}, "Json(…"),
     ],
 )
-def test_warning_about_a_key(key, sent, setting):
+def test_halt_about_a_key(key, sent, setting):
     def declare(key):
         source, sinks = Topic("t", key=key, value=Json("x int")), [Append("t", columns="v timestamp")]
         return Pipeline(name="p", source=source, sinks=sinks, timezone=ZONE, event_time="v")
 
-    (warning,) = warnings(declare(key), [Record({"x": 1}, sent)])
-    assert f'set key={setting}, timezone="{ZONE}") and' in warning
+    (halt,) = halts(declare(key), [Record({"x": 1}, sent)])
+    assert f'set key={setting}, timezone="{ZONE}"), or' in halt
     result = run(declare((Text if isinstance(key, str) else Json)("v timestamp", **LOCAL)), [Record({"x": 1}, sent)])
     assert ([row["v"] for row in result["t"]], result.drift) == ([INSTANT], ())
-    assert warnings(declare("v timestamp"), [Record({"x": 1}, "2026-03-02 01:30Z")]) == []
+    assert halts(declare("v timestamp"), [Record({"x": 1}, "2026-03-02 01:30Z")]) == []
 
 
-def test_warning_needs_dates_in_another_zone():
+def test_one_record_without_a_zone_halts():
+    records = [{"v": "2026-03-02 01:30Z", "n": 1}] * 500
+    records[3], records[401] = {"v": "2026-03-02 01:30", "n": "x"}, {"v": "2026-03-02 01:30", "n": 1}
+    spec = pipeline(Json("v timestamp, n int"))
+    assert halts(spec, records[:401]) == []
+    assert "offset 401: column v has a time without a zone" in halts(spec, records)[0]
+
+
+def test_halt_needs_dates_in_another_zone():
     value, records = KafkaConnect("v timestamp not null"), [{"v": "2026-03-02 01:30"}]
     days = Periods("v", every="day", lateness=timedelta(0), timezone="Asia/Tokyo")
-    assert warnings(pipeline(value, timezone="UTC"), records) == []
-    assert warnings(pipeline(value, event_time=None), records) == []
+    assert halts(pipeline(value, timezone="UTC"), records) == []
+    assert halts(pipeline(value, event_time=None), records) == []
     event = {"schema": struct(v=temporal("Timestamp")), "payload": {"v": MILLIS}}
-    (warning,) = warnings(pipeline(value, event_time=None, timezone="UTC", close=days), [event])
-    assert "Asia/Tokyo" in warning
+    (halt,) = halts(pipeline(value, event_time=None, timezone="UTC", close=days), [event])
+    assert "Asia/Tokyo" in halt
 
 
 def test_only_other_values_than_the_defaults_are_hashed_and_stored():

@@ -1,21 +1,18 @@
 """Following the advice about a wrong epoch unit or a base64 decimal gives the value that was meant."""
 
 import re
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from itertools import permutations
 
 import pytest
 
-from ratchet import Append, Csv, Debezium, Json, KafkaConnect, Pipeline, Topic
-from ratchet.formats.envelope import Envelope
-from ratchet.testing import Record
-from ratchet.testing.records import batch_of
-from ratchet.values.drift import Drift, combine
+from ratchet import Append, Csv, Json, KafkaConnect, Pipeline, Topic
+from ratchet.errors import MisreadTime
+from ratchet.testing import Record, run
 from ratchet.values.remedies import remedy_for
-from ratchet.values.time_advice import with_time_advice
 
-from .connect_records import change, struct, temporal
+from .connect_records import struct, temporal
 from .test_connect_types import read
 from .test_drafts import init as init
 
@@ -23,44 +20,49 @@ AT, SECONDS = datetime(2026, 3, 2, 1, 30, tzinfo=UTC), 1772415000
 UNITS = {"seconds": 1, "millis": 10**3, "micros": 10**6, "nanos": 10**9}
 
 
-def opened(value, sent, published=AT, **options):
-    return Envelope(Topic("t", value=value, **options)).open(batch_of([Record(sent, timestamp=published)]))
-
-
-def advice(result):
-    remedies = map(remedy_for, result.dead["error"].to_pylist())
-    return [*remedies, *(result.drift.describe_suspect_times() if result.drift else ())]
+def read_time(value, sent, published=AT, **options):
+    """Return the value of column v, or the advice of its dead letter or halt."""
+    (column,) = value.fields
+    spec = Pipeline(name="p", source=Topic("t", value=value, **options), sinks=[Append("t", columns=str(column))])
+    try:
+        result = run(spec, [Record(sent, timestamp=published)])
+    except MisreadTime as error:
+        return str(error)
+    return result["t"][0]["v"] if result["t"] else remedy_for(result.dead_letters[0])
 
 
 @pytest.mark.parametrize(
-    ("format_", "encode"), [(Json, lambda n: {"v": n}), (Csv, str), (Debezium, lambda n: change({"v": n}))]
+    ("format_", "encode"), [(Json, lambda n: {"v": n}), (Csv, str), (KafkaConnect, lambda n: {"v": n})]
 )
 def test_wrong_unit(format_, encode):
     for declared, actual in permutations(UNITS, 2):
         sent = encode(SECONDS * UNITS[actual])
-        (message,) = advice(opened(format_(f"v timestamp({declared})"), sent))
-        result = opened(format_("v " + re.search(r"Declare (timestamp\(\w+\))", message)[1]), sent)
-        assert (result.rows["v"].to_pylist(), advice(result)) == ([AT], [])
+        advice = read_time(format_(f"v timestamp({declared})"), sent)
+        assert read_time(format_("v " + re.search(r"Declare (timestamp\(\w+\))", advice)[1]), sent) == AT
 
 
 def test_wrong_unit_in_nested_and_local_values():
-    drift = opened(Json("v array<struct<at: timestamp(millis)>>"), {"v": [{"at": None}, {"at": SECONDS}]}).drift
-    assert [(each.column, each.unit) for each in drift.suspect_times] == [("v.at", "seconds")]
-    assert combine([drift, Drift.from_json(drift.to_json())])[0].suspect_times == drift.suspect_times
-    for unit in ("millis", "seconds"):
-        topic = Topic("t", value=Json(f"id int, v array<struct<at: timestamp({unit})>>"))
-        (advised,) = with_time_advice(Pipeline(name="p", source=topic, sinks=[Append("t", columns="id int")]), [drift])
-        assert advised.suspect_times[0].is_corrected == (unit == "seconds")
-    local = Debezium("v timestamp(micros)", timezone="Asia/Tokyo")
-    assert "timestamp(seconds)" in advice(opened(local, change({"v": SECONDS})))[0]
+    value, sent = Json("v array<struct<at: timestamp(millis)>>"), {"v": [{"at": None}, {"at": SECONDS}]}
+    advice = read_time(value, sent)
+    assert "column v.at has a time in 1970" in advice and 'ignored_fields=["v.at"]' in advice
+    assert read_time(value, sent, ignored_fields=["v.at"])[1]["at"].startswith("1970")
+    assert "timestamp(seconds)" in read_time(KafkaConnect("v timestamp(micros)", timezone="Asia/Tokyo"), {"v": SECONDS})
 
 
-def test_real_times_in_1970_are_not_reported():
-    value = Json("v timestamp(millis)")
-    for millis in (None, 0, 1, -SECONDS, 21 * 86_400_000, 100 * 86_400_000 + 5):
-        assert advice(opened(value, {"v": millis})) == []
-    assert advice(opened(value, {"v": 5}, datetime(1970, 1, 1, tzinfo=UTC))) == []
-    assert advice(opened(value, {"v": SECONDS}, ignored_fields=["v"])) == []
+@pytest.mark.parametrize(
+    ("unit", "sent"), [("seconds", 202603020130), ("millis", 20260302013000), ("micros", 20260302013000000)]
+)
+def test_digits_of_a_date_are_no_unix_time(unit, sent):
+    pattern = re.search(r'time_patterns=\["(.*?)"', read_time(Json(f"v timestamp({unit})"), {"v": sent}))[1]
+    assert read_time(Json("v timestamp", time_patterns=pattern), {"v": sent}) == AT
+
+
+def test_real_times_in_1970_and_far_ahead_are_loaded():
+    value, epoch = Json("v timestamp(millis)"), datetime(1970, 1, 1, tzinfo=UTC)
+    for millis in (0, 1, -SECONDS, 21 * 86_400_000, 100 * 86_400_000 + 5, 20 * 10**12, 253402300799000):
+        assert read_time(value, {"v": millis}) == epoch + timedelta(milliseconds=millis)
+    assert read_time(value, {"v": None}) is None
+    assert read_time(value, {"v": 5}, epoch) == epoch + timedelta(milliseconds=5)
 
 
 def test_base64_decimal():

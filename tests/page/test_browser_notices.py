@@ -36,29 +36,3 @@ def test_dead_letters_and_drift(open_, ledger, more, monkeypatch):
         suggestion = page.get_by_role("region", name="Schema drift in shop").locator("code").first.inner_text()
         assert ast.literal_eval(f'"{suggestion}"') == 'str_6_7__ bigint from "+str(6*7)+"'
         shot(page, "drift")
-
-
-def test_timestamps_without_a_zone(open_, ledger, more, monkeypatch):
-    monkeypatch.setattr("ratchet.testing.sandbox._database", nullcontext)
-    module = MODULE.replace("id int", "at timestamp").replace("shop", "till")
-    module = module.replace("sinks=", 'timezone="Asia/Tokyo", event_time="at", sinks=')
-    (more / "till.py").write_text(module)
-    exec(module, namespace := {})
-    with Sandbox(namespace["PIPELINE"], ledger.url) as box:
-        box.commit([{"at": "2026-03-02 01:30:00"}])
-        page = settled(open_("/ratchet/#/"))
-        row = page.get_by_role("row").filter(has_text="till")
-        expect(row).to_contain_text("Suspect timestamps")
-        expect(row).not_to_contain_text("Schema drift")
-        row.get_by_role("link", name="till").first.click()
-        notice = page.get_by_role("region", name="Suspect timestamps in till")
-        expect(notice).to_contain_text('value=Json(…, timezone="Asia/Tokyo")')
-        expect(page.get_by_text("Schema drift")).to_have_count(0)
-        assert axe_of(page) == 0
-        shot(page, "suspect-timestamps")
-
-        (more / "till.py").write_text(
-            module.replace('Json("at timestamp"', 'Json("at timestamp", timezone="Asia/Tokyo"')
-        )
-        page.reload()
-        expect(notice).to_contain_text("only the replay")

@@ -8,6 +8,10 @@ import pytest
 from pyspark.sql import functions as F
 
 from ratchet import Accumulate, Append, Json, Pipeline, Topic
+from ratchet.errors import MisreadTime
+from ratchet.ledger.transactions import read_transaction
+from ratchet.protocol.failures import last_code
+from ratchet.protocol.process import process_slice
 from ratchet.spec.pipeline import DEAD_LETTERS
 
 from .rig import SINK, address
@@ -73,3 +77,17 @@ def test_local_times_and_nul_beside_bad_records(rig):
     assert sorted((row["_offset"], bytes(row["value"])) for row in rig.written(work, DEAD_LETTERS)) == [*BAD.items()]
     days = Counter(str(row["day"]) for row in rig.written(work, "days") for _ in range(row["n"]))
     assert days == {"2026-03-07": 100, "2026-03-08": 300, "2026-10-31": 100, "2026-11-01": 300}
+
+
+@pytest.mark.slow
+def test_time_without_a_zone_votes_no(rig):
+    topic = rig.topic()
+    rig.send(topic, b'{"at": "2026-03-02 23:30:00Z"}', b'{"at": "2026-03-02 23:30:00"}')
+    source, sinks = Topic(topic, value=Json("at timestamp")), [Append(SINK, columns="at timestamp")]
+    spec = Pipeline(name="p", source=source, sinks=sinks, event_time="at", timezone=ZONE, private=True)
+    (work,) = rig.begin(spec)
+    with pytest.raises(MisreadTime, match=f"record {topic}-0 offset 1: column at has a time without a zone"):
+        process_slice(rig.ledger, spec, work, lambda: rig.run(spec, work))
+    with rig.ledger.begin() as conn:
+        row = read_transaction(conn, "p", 1)
+        assert (row.state, last_code(conn, row)) == ("ABORTED", MisreadTime.code)

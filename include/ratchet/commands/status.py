@@ -47,7 +47,6 @@ def status(
     from ratchet.operate.snapshot.status import statuses
     from ratchet.operate.snapshot.words import format_status
     from ratchet.spec.loading import load_pipeline, load_pipelines, read_specs
-    from ratchet.values.time_advice import with_time_advice
 
     specs = [load_pipeline(name)] if name else list(load_pipelines().values())
     listed = (_LISTED if name else 0) if last is None else last
@@ -67,7 +66,6 @@ def status(
             excessive_runs=find_excessive_runs(spec, each.rate),
             undelivered_totals=undelivered[spec.name],
             new_topics=new_topics(spec, topic_names(), lambda: read_specs()[0].values()),
-            drift=with_time_advice(spec, each.drift),
             start_warning=start_warnings[spec.name],
         )
         for spec, each in zip(specs, results, strict=True)

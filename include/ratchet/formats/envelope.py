@@ -10,7 +10,6 @@ from base64 import b64encode
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import pairwise
-from types import MappingProxyType
 from typing import Any
 
 import numpy as np
@@ -29,7 +28,6 @@ from ratchet.formats.key_fields import UNDECLARED
 from ratchet.formats.limit_checks import LimitChecks
 from ratchet.formats.measures import Counts, key_and_header_bytes, lengths
 from ratchet.formats.port import Decoded, TooManyRows, Use
-from ratchet.formats.suspect_times import TimeChecks
 from ratchet.formats.topic_decoder import TopicDecoder
 from ratchet.formats.wrappers import advice
 from ratchet.spec import code
@@ -121,7 +119,6 @@ class Envelope:
     - `place_of` maps a partition to its topic and Kafka partition.
     - `was_committed` disables the topic's limits.
     - `repeat_value` fills `_record.value` in every row of a record instead of only the first.
-    - `date_zones` maps the columns that decide dates to the time zones of those dates.
     """
 
     def __init__(
@@ -137,7 +134,6 @@ class Envelope:
         place_of: Callable[[int], tuple[str, int]] | None = None,
         was_committed: bool = False,
         repeat_value: bool = True,
-        date_zones: Mapping[str, str] = MappingProxyType({}),
     ):
         self._checks = None if was_committed else LimitChecks(topic, place_of or (lambda number: (topic.title, number)))
         self._repeat_value = repeat_value
@@ -162,11 +158,6 @@ class Envelope:
         self._key_required = needed and bool(self._key_columns)
         parts = (c for c in topic.value.fields if isinstance(c.source, RecordPart))
         self._parts = [each for c in parts for each in with_options(owner_of(topic, c), [c])]
-
-        def rows_of(other: Topic, batch: pa.RecordBatch) -> pa.RecordBatch:
-            return Envelope(other, endpoints=endpoints, topics_of=topics_of, was_committed=True).open(batch).rows
-
-        self._times = TimeChecks(topic, date_zones, rows_of)
 
     def open(self, batch: pa.RecordBatch) -> Opened:
         """Decode a batch that has `_partition`, `_offset`, `_timestamp`, `_key`, `_value` and `_headers`."""
@@ -246,9 +237,6 @@ class Envelope:
         result = pa.RecordBatch.from_pydict(given)
         if self._checks:
             self._checks.check_nesting(result)
-        drift = self._drift.report(decoded)
-        if drift and (suspects := self._times.suspects(batch, result, parents)):
-            drift = replace(drift, suspect_times=suspects)
         return Opened(
             result,
             pa.RecordBatch.from_pydict(dead),
@@ -256,7 +244,7 @@ class Envelope:
             decoded.found | key.found | named,
             beside,
             decoded.cut + key.cut + parts.cut,
-            drift,
+            self._drift.report(decoded),
             sightings,
             self._drift.undeclared,
         )

@@ -18,7 +18,6 @@ from ratchet.protocol.kept import erasures
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
-from ratchet.values.time_advice import with_time_advice
 
 _RETRY_SECONDS = 300
 _retry_at: dict[str, float] = {}
@@ -33,7 +32,6 @@ def advised_status(conn: Connection, spec: Pipeline, status: Status, *, ask_kafk
     current = gaps.of_spec(conn, spec) if ask_kafka or status.gaps else ()
     if status.pending_erasures:
         status = replace(status, pending_erasures=tuple(erasures.pending(conn, spec.name, spec)))
-    status = replace(status, drift=with_time_advice(spec, status.drift))
     return replace(status, given_up_replays=entries, unfinished=tuple(unfinished), gaps=current)
 
 

@@ -329,7 +329,7 @@ def _status_document(spec: Pipeline, status: Status, may_move: bool) -> dict[str
             {
                 **document(each),
                 "escaped_columns": each.escaped_columns,
-                "time_warnings": [*each.describe_suspect_times()],
+                "time_warnings": [],
             }
             for each in status.drift
         ],

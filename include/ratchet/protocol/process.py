@@ -14,7 +14,6 @@ from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.votes import Cast, cast_vote, vote_no
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.values.drift import Drift, rename_advice
-from ratchet.values.time_advice import with_time_advice
 
 
 @dataclass(frozen=True)
@@ -57,7 +56,6 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
         reported |= {column.name for column in spec.source.key_columns}
         vote = replace(vote, absent=tuple(each for each in vote.absent if each.column in reported))
     messages = [message for drift in reports for message in drift.describe_undeclared()]
-    messages += [message for drift in with_time_advice(spec, reports) for message in drift.describe_suspect_times()]
     # A release reads only dead letters, which do not show that a field has vanished.
     if work.releases is None:
         # `absent` covers the vanished fields, unless the pipeline has routes.

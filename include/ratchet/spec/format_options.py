@@ -59,7 +59,7 @@ class FormatOptions(DeclaredFormat, frozen=True):
 
     @property
     def names_timezone(self) -> bool:
-        """Whether the spec sets `timezone`. An explicit UTC ends the warning about it without changing any hash."""
+        """Whether the spec sets `timezone`. An explicit UTC confirms the default without changing any hash."""
         return "timezone" in self.model_fields_set
 
 

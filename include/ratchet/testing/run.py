@@ -34,7 +34,6 @@ from ratchet.transforms.kinds import kind_of, spark_reason
 from ratchet.transforms.screen import Screen
 from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
-from ratchet.values.time_advice import with_time_advice
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -101,7 +100,7 @@ def run(
         {sink.name: _seen(sink, made[sink.name]) if sink.name in made else [] for sink in declared} | empty,
         {row["_offset"]: row["error"] for row in rows[DEAD_LETTERS]},
         rows,
-        with_time_advice(spec, tally.drift),
+        tuple(each for each in tally.drift if each.has_findings),
     )
 
 

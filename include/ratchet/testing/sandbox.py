@@ -56,7 +56,6 @@ from ratchet.testing.records import Record, batch_of, topic_of
 from ratchet.testing.run import with_frames
 from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
-from ratchet.values.time_advice import with_time_advice
 
 _WHO = "ratchet.testing"
 _NO_LIMIT = 10**9
@@ -190,7 +189,7 @@ class Sandbox:
 
     def drift(self) -> tuple[Drift, ...]:
         """Return the schema drift that `ratchet status` would report."""
-        return with_time_advice(self.spec, status(self._ledger, self.spec.name).drift)
+        return status(self._ledger, self.spec.name).drift
 
     def query(self, statement: str, parameters: Sequence[object] | None = None) -> list[dict[str, Any]]:
         """Run SQL in the temporary database, and return its rows, if any."""

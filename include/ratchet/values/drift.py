@@ -35,42 +35,6 @@ class VanishedField:
 
 
 @dataclass(frozen=True)
-class SuspectTime:
-    """A column whose timestamps are probably misread.
-
-    Either its numbers seem to be in `unit`, or its values have no zone and decide dates in `timezone`.
-    `setting` declares that zone in the current spec, and `is_corrected` means that only a replay remains.
-    """
-
-    column: str
-    unit: str | None = None
-    timezone: str | None = None
-    setting: str | None = None
-    is_corrected: bool = False
-
-    def describe(self, topic: str) -> str:
-        subject = f"column {self.column} of topic {topic}"
-        if self.is_corrected:
-            cause = "in the wrong unit" if self.unit else "as UTC"
-            return (
-                f"{subject} has timestamps that were loaded {cause}. The spec is now corrected, so only the replay "
-                "of the stale transactions remains"
-            )
-        if self.unit:
-            return (
-                f"{subject} has times in 1970, which would be near their Kafka timestamps as {self.unit}. Declare "
-                f"timestamp({self.unit}) and replay the loaded transactions, or set Topic(ignored_fields=…) if the "
-                "times are right"
-            )
-        setting = self.setting or f'timezone="{self.timezone}" in the format'
-        return (
-            f"{subject} has timestamps without a zone, which are read as UTC but decide dates in {self.timezone}. If "
-            f'they are local times, set {setting} and replay the loaded transactions. Otherwise set timezone="UTC" '
-            "in the same way"
-        )
-
-
-@dataclass(frozen=True)
 class Drift:
     """The schema drift of one `Topic` of a spec.
 
@@ -84,21 +48,21 @@ class Drift:
     undeclared_count: int
     undeclared: tuple[UndeclaredField, ...]
     vanished: tuple[VanishedField, ...]
-    suspect_times: tuple[SuspectTime, ...] = ()
 
     @classmethod
     def from_json(cls, stored: Mapping[str, Any]) -> Drift:
         undeclared = tuple(UndeclaredField(**each) for each in stored["undeclared"])
         vanished = tuple(VanishedField(**each) for each in stored["vanished"])
-        suspects = tuple(SuspectTime(**each) for each in stored.get("suspect_times", ()))
-        return replace(cls(**stored), undeclared=undeclared, vanished=vanished, suspect_times=suspects)
+        return cls(
+            stored["topic"], stored["declaration"], stored["sampled"], stored["undeclared_count"], undeclared, vanished
+        )
 
     def to_json(self) -> dict[str, Any]:
         return asdict(self)
 
     @property
     def has_findings(self) -> bool:
-        return bool(self.undeclared_count or self.vanished or self.suspect_times)
+        return bool(self.undeclared_count or self.vanished)
 
     @property
     def columns(self) -> str:
@@ -136,9 +100,6 @@ class Drift:
                 "Topic(ignored_fields=…) if the field is optional"
             )
 
-    def describe_suspect_times(self) -> Iterator[str]:
-        return (each.describe(self.topic) for each in self.suspect_times)
-
 
 def rename_advice(field: str) -> str:
     """Return the remedy for a declared field that the records have under another name."""
@@ -169,7 +130,6 @@ def _add(first: Drift, second: Drift) -> Drift:
         tuple(
             replace(each, rows=each.rows + lacking[each.column]) for each in first.vanished if each.column in lacking
         ),
-        tuple(dict.fromkeys((*first.suspect_times, *second.suspect_times))),
     )
 
 

@@ -81,7 +81,7 @@ def test_backfill_of_history_published_later(load):
 def test_routes_with_every_type(load):
     seconds = int(datetime(2025, 3, 30, 21, 59, 59, tzinfo=UTC).timestamp())
     values = {f"at timestamp({u})": seconds * 1000**n for n, u in enumerate(["seconds", "millis", "micros", "nanos"])}
-    values |= {"at date": "2025-03-30", "at timestamp": "2025-03-29T23:00:00", "other string from at": "2025-03-30"}
+    values |= {"at date": "2025-03-30", "at timestamp": "2025-03-29T23:00:00Z", "other string from at": "2025-03-30"}
     routes = [
         Route(Topic(f"t{n}", value=Json(f"id int, {column}")), sinks=[Append(f"t{n}", columns="id int")])
         for n, column in enumerate(values)

@@ -99,9 +99,9 @@ def trial(spec: Pipeline, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoi
         return ["the spec was not checked against records, because none were sampled"], False
     intake = Intake.of(spec, Topics.one(spec.source.title), Servers({}, endpoints), None)
     try:
-        # `value_notes` reports the local times.
-        opened = replace(intake, repeat_value=False, event_column=None).envelope().open(sample)
-        notes = list(value_notes(spec.source, sample, opened.rows, endpoints))
+        opened = replace(intake, repeat_value=False).envelope().open(sample)
+        notes = [f"a run would stop: {problem}" for _, problem in intake.time_checks().problems(sample, opened.rows)]
+        notes += value_notes(spec.source, sample, opened.rows, endpoints)
     except RatchetError as error:
         return [f"the spec could not decode the sample: {error}"], True
     reasons = Counter[str](opened.dead.column("error").to_pylist())
@@ -113,6 +113,5 @@ def trial(spec: Pipeline, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoi
         lines.append(f"  no decoded record has a field for {', '.join(absent)}")
     if opened.cut:
         lines.append(f"  {counted(opened.cut, 'value')} would be truncated to microseconds")
-    suspects = opened.drift.describe_suspect_times() if opened.drift else ()
-    lines += [f"  {note}" for note in (*remedies_for(reasons), *suspects, *notes)]
+    lines += [f"  {note}" for note in (*remedies_for(reasons), *notes)]
     return lines, bool(reasons)

@@ -34,7 +34,7 @@ def value_notes(
         return Envelope(other, endpoints=endpoints, was_committed=True).open(records).rows
 
     times = [column for column in topic.columns if may_be_local(topic, column)]
-    if times and (names := local_columns(topic, times, _NOT_UTC, sample, rows, rows_of)):
+    if times and (names := [*local_columns(topic, times, _NOT_UTC, sample, rows, rows_of)]):
         remedy = _zone_remedy(topic, names)
         yield f"These columns have timestamps without a zone, which are read as UTC: {', '.join(names)}. {remedy}"
     fields = (field for field in fields_of(topic).values() if field.type == STRING)

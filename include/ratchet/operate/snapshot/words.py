@@ -46,7 +46,6 @@ def format_status(status: Status) -> list[str]:
     lines += [f"  {each}" for each in status.source_differences]
     for drift in status.drift:
         lines += [f"  SCHEMA DRIFT: {line}" for line in (*drift.describe_undeclared(), *drift.describe_vanished())]
-        lines += [f"  WARNING: {line}" for line in drift.describe_suspect_times()]
     lines += [f"  {line}" for line in (maintenance_warning(status),) if line]
     lines += [f"  {status.periods.describe(status.at)}"] if status.periods else []
     queued = describe_queue(status)

@@ -9,9 +9,10 @@ from functools import cache
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.errors import IncompleteRead, SettingsError
+from ratchet.errors import IncompleteRead, MisreadTime, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row
 from ratchet.formats.field_watch import FieldWatch
+from ratchet.formats.suspect_times import TimeChecks
 from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, SinkOffsets, SliceWork, divided
@@ -201,7 +202,7 @@ class Intake:
         if self.offsets is not None:
             wanted = pa.array(self.offsets, pa.int64())
             batches = filter(len, (batch.filter(pc.is_in(batch["_offset"], wanted)) for batch in batches))
-        for piece in self.decode(batches, tally):
+        for piece in self.decode(batches, tally, check_times=True):
             tally.add_event_times(piece, self.event_column)
             opened = reject_late(piece, self.cutoff)
             tally.add_period_times(opened, self.close)
@@ -215,17 +216,24 @@ class Intake:
             pass
         return tally
 
-    def decode(self, batches: Iterator[pa.RecordBatch], tally: Tally | None = None) -> Iterator[Opened]:
-        """Decode batches, and add losses and warnings to `tally`. With routes, each result has only one topic."""
+    def decode(
+        self, batches: Iterator[pa.RecordBatch], tally: Tally | None = None, *, check_times: bool = False
+    ) -> Iterator[Opened]:
+        """Decode batches, and add losses and warnings to `tally`. With routes, each result has only one topic.
+
+        Raises:
+            MisreadTime: `check_times` is set, and a record's time is in another unit or zone than it is read in.
+        """
         routes, tally = self.routes, tally or Tally()
         dead_letters = self.replay and DeadLetters(self.replay)
         endpoints, find_schemas = with_kept_schemas(self.with_schemas, self.servers.endpoints, tally)
 
         @cache
-        def decoders(topic: str) -> tuple[Envelope, Comparison | None, Intake]:
+        def decoders(topic: str) -> tuple[Envelope, Comparison | None, Intake, TimeChecks]:
             intake = replace(routes[topic], was_committed=self.was_committed) if routes else self
             intake = replace(intake, servers=replace(self.servers, endpoints=endpoints))
-            return intake.envelope(), intake._comparison(dead_letters) if dead_letters else None, intake
+            comparison = intake._comparison(dead_letters) if dead_letters else None
+            return intake.envelope(), comparison, intake, intake.time_checks()
 
         @cache
         def watch(topic: str) -> FieldWatch:
@@ -242,8 +250,11 @@ class Intake:
                 if routes and topic not in routes:
                     yield reject_unrouted(topic, records)
                     continue
-                envelope, comparison, route = decoders(topic)
+                envelope, comparison, route, times = decoders(topic)
                 for piece in envelope.open_in_pieces(records):
+                    for row, problem in times.problems(records, piece.rows) if check_times else ():
+                        partition, offset = (piece.rows[name][row].as_py() for name in ("_partition", "_offset"))
+                        raise MisreadTime(f"record {self.topics.said(partition)} offset {offset}: {problem}")
                     if comparison:
                         tally.lost(comparison.losses(records, piece))
                     # An erasure or a recomputation must reproduce what was committed.
@@ -285,6 +296,10 @@ class Intake:
             topic, endpoints=self.servers.endpoints, topics_of=self._topic_names, was_committed=True, repeat_value=False
         )
 
+    def time_checks(self) -> TimeChecks:
+        zones = date_zones(self.event_column, self.close)
+        return TimeChecks(self.topic, zones, lambda topic, records: self._lenient_envelope(topic).open(records).rows)
+
     def envelope(self) -> Envelope:
         return Envelope(
             self.topic,
@@ -297,7 +312,6 @@ class Intake:
             place_of=self.topics.place,
             was_committed=self.was_committed,
             repeat_value=self.repeat_value,
-            date_zones=date_zones(self.event_column, self.close),
         )
 
 
