@@ -22,7 +22,7 @@ from .parsing import Members, NoRow, Number, Sent, parse
 
 _MOMENT = re.compile(
     r"(\d{4}-\d\d-\d\d)[Tt ](\d\d):(\d\d)(?::(\d\d)(?:\.(\d{1,9}))?)?"
-    r"(Z|z|[+-]\d\d(?::?\d\d(?::?\d\d)?)?)?(?<=[\dZz])((?<=[Zz\d])\[[\w+/:-]+\])?",
+    r"(Z|z| UTC| GMT| ?[+-]\d\d(?::?\d\d(?::?\d\d)?)?)?(\[[\w+/:-]+\])?",
     re.ASCII,
 )
 _TIME = re.compile(r"(\d\d):(\d\d)(?::(\d\d)(?:\.(\d{1,9}))?)?", re.ASCII)
@@ -258,14 +258,14 @@ def _numbered(kind: t.Timestamp, written: str) -> datetime:
 
 
 def _zone(said: str | None) -> timedelta:
-    if said in (None, "Z", "z"):
+    if said in (None, "Z", "z", " UTC", " GMT"):
         return timedelta()
     hours, minutes, seconds = ([int(d) for d in re.findall("[0-9]{2}", said)] + [0, 0])[:3]
     offset = timedelta(hours=hours, minutes=minutes, seconds=seconds)
     # Unlike Python, which goes up to 24 hours; 18 are Java's limit, and there are none beyond 14.
     if minutes > 59 or seconds > 59 or offset > timedelta(hours=18):
         raise NoRow(f"{said} is no zone")
-    return -offset if said[0] == "-" else offset
+    return -offset if "-" in said else offset
 
 
 def _date(text: str) -> date:

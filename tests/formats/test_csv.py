@@ -71,7 +71,20 @@ def test_values_of_types_come_back_and_what_is_null_is_left_empty(rows):
     said = [[str(cell).lower() if isinstance(cell, bool) else cell for cell in row] for row in rows]
     decoded = decode(declared, written(said))
     assert decoded.errors.to_pylist() == [None]
-    assert rows_of(decoded) == rows
+    assert rows_of(decoded) == [row for row in rows if set(row) != {None}]
+
+
+@pytest.mark.parametrize("separator", [",", "\t", "^"])
+def test_line_of_separators_is_no_row(separator):
+    def decoded(value, **options):
+        return decode(
+            Csv("id int, s string, n int", separator=separator, **options), value.replace(",", separator).encode()
+        )
+
+    assert rows_of(decoded("1,a,2\r\n,,\r\n,b,\n,,", rows="lines")) == [(1, "a", 2), (None, "b", None)]
+    assert rows_of(decoded(",,\nid,s,n\n,,\n1,a,2", rows="lines", header=True)) == [(1, "a", 2)]
+    assert decoded(",,").errors.to_pylist() == ["the value: found only separators, wanted one line of CSV"]
+    assert rows_of(decoded(',"",')) == [(None, "", None)]
 
 
 @settings(max_examples=300, deadline=None)

@@ -29,6 +29,11 @@ WRITTEN = {
     "1890-01-01T00:53:28+00:53:28": datetime(1890, 1, 1, tzinfo=UTC),
     # Go: RFC3339, RFC3339Nano.
     "2024-05-01T10:00:00.1234+02:00": AT + timedelta(microseconds=123400),
+    # BigQuery and Ruby.
+    "2024-05-01 08:00:00 UTC": AT,
+    "2024-05-01 08:00:00.5 GMT": AT + timedelta(milliseconds=500),
+    "2024-05-01 10:00:00 +0200": AT,
+    "2024-05-01 07:00:00 -01:00": AT,
     # JavaScript: toISOString.
     "2024-05-01T08:00:00.000Z": AT,
     # PostgreSQL: timestamp, timestamptz, to_json.

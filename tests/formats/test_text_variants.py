@@ -38,7 +38,7 @@ def test_lower_case_timestamps_are_read(text):
         (Csv("a int, b string", rows="lines", header=True), " \nb,a\nx,1\n \n", [(1, "x")]),
         (Csv("a int, b string"), "1,x\n ", [(1, "x")]),
         (Csv("b string", rows="lines"), "x\n \n", [("x",), (" ",)]),
-        (Csv("a int, b int", rows="lines", separator="\t"), "\t\n \n", [(None, None)]),
+        (Csv("a int, b int", rows="lines", separator="\t"), "\t1\n \n\t\n", [(None, 1)]),
     ],
 )
 def test_a_line_of_spaces_is_skipped_unless_it_is_a_row(declared, value, rows):

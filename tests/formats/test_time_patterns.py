@@ -80,7 +80,9 @@ def test_invalid_pattern(pattern):
     "sent", [20260302090000, "202603020900", 20260302090000000, [2026, 3, 2, 9, 0], "02/03/2026 09:00"]
 )
 def test_remedy_gives_the_time(sent):
-    remedy = remedy_for(read(Topic("t", value=Json("v timestamp")), {"v": sent}))
+    reason = read(Topic("t", value=Json("v timestamp")), {"v": sent})
+    assert reason.endswith("wanted timestamp")
+    remedy = remedy_for(reason)
     patterns = json.loads(re.search(r"time_patterns=(\[.*\])", remedy)[1])
     assert column(Json("v timestamp", time_patterns=patterns), [{"v": sent}]) == [AT]
 

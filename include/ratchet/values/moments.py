@@ -9,7 +9,7 @@ from decimal import Context, Decimal, InvalidOperation
 from ratchet.spec.types import MICROS, LocalZone, Unit
 from ratchet.values.local_times import to_instant
 
-_ZONE = r"(?:[Zz]|([+-])(\d\d)(?::?(\d\d)(?::?(\d\d))?)?)(?:\[[A-Za-z0-9_+/:-]+\])?"
+_ZONE = r"(?:[Zz]| (?:UTC|GMT)| ?([+-])(\d\d)(?::?(\d\d)(?::?(\d\d))?)?)(?:\[[A-Za-z0-9_+/:-]+\])?"
 _MOMENT = re.compile(
     rf"(\d{{4}})-(\d\d)-(\d\d)[Tt ](\d\d):(\d\d)(?::(\d\d)(?:\.(\d{{1,9}}))?)?(?:{_ZONE})?",
     re.ASCII,
@@ -29,7 +29,8 @@ def moment(text: str, local: LocalZone | None = None) -> tuple[int, bool]:
 
     Takes what Java, Python, Go, JavaScript and PostgreSQL write: `T` or a space; seconds may be left out, and have at
     most nine decimals; zones are `Z`, `+hh`, `+hhmm`, `+hh:mm` or `+hh:mm:ss`, and may have a region in brackets behind
-    them, which changes nothing. `T` and `Z` may be lower-case. Raises ValueError for every other text.
+    them, which changes nothing. `T` and `Z` may be lower-case. An offset may follow a space, as `UTC` and `GMT` must.
+    Raises ValueError for every other text.
     """
     found = _MOMENT.fullmatch(text)
     if found is None:

@@ -5,7 +5,8 @@ back to `read` for the rest.
 
 - Only quoted fields may contain separators, line breaks and doubled quotes. Spaces are part of a field.
 - Lines end with CRLF or LF, which is optional after the last line.
-- A line must have the declared number of fields. Blank lines are skipped unless that number is one.
+- A line must have the declared number of fields. Blank lines are skipped unless that number is one. So are lines of
+  only separators, if empty fields are null.
 - A leading byte-order mark, and carriage returns at the end of a line, are ignored.
 - These are errors: an unclosed quote, text after a closing quote (including backslash-escaped quotes), a quote or
   carriage return inside an unquoted field, and invalid UTF-8.
@@ -113,7 +114,7 @@ class CsvDecoder:
         """Return the rows of valid values by their headers. Without a header, a new field makes a dead letter."""
         rows: list[dict[str, str]] = []
         for value in values.to_pylist() if self._header else ():
-            first, *lines = dropwhile(_is_blank, self._lines_of(value))
+            first, *lines = dropwhile(self._is_blank, self._lines_of(value))
             names = tuple(text for text, _ in first)
             declared = set(positions(self._names, names))
             others = [index for index in range(len(names)) if index not in declared]
@@ -126,12 +127,12 @@ class CsvDecoder:
         lines = self._lines_of(value)
         indexes: list[int | None] = [*self._positions]
         count, names = self._count, ()
-        if self._header and (lines := list(dropwhile(_is_blank, lines))):
+        if self._header and (lines := list(dropwhile(self._is_blank, lines))):
             first, *lines = lines
             names = tuple(text for text, _ in first)
             count, indexes = len(names), positions(self._names, names)
         if self._lines and count > 1:
-            lines = [line for line in lines if not _is_blank(line)]
+            lines = [line for line in lines if not self._is_blank(line)]
         reader = Cells()
         rows: list[Row] = []
         for number, line in enumerate(lines):
@@ -161,13 +162,20 @@ class CsvDecoder:
             where = f"row {number}" if self._lines and number >= 0 else "the value"
             raise NoRow(f"{where}: found {broken}, wanted {self._wanted}")
         if not self._lines and self._count > 1:
-            lines = [line for line in lines if not _is_blank(line)]
+            lines = [line for line in lines if not self._is_blank(line)]
             if not lines and text.strip("\r\n"):
-                raise NoRow(f"the value: found only spaces, wanted {self._wanted}")
+                blanks = "separators" if self._syntax.separator in text else "spaces"
+                raise NoRow(f"the value: found only {blanks}, wanted {self._wanted}")
             lines = lines or [[("", False)]]
         if len(lines) > 1 and not self._lines:
             raise NoRow(f"the value: found {len(lines)} lines, wanted {self._wanted}")
         return lines
+
+    def _is_blank(self, line: list[tuple[str, bool]]) -> bool:
+        if len(line) > 1:
+            return self._null == "" and set(line) == {("", False)}
+        text, is_quoted = line[0]
+        return not is_quoted and not text.strip(_SPACES)
 
     def _is_null(self, column: Column, token: tuple[str, bool]) -> bool:
         return token == (self._null, False) or (self._empty_as_null and not token[0] and not can_be_empty(column.type))
@@ -249,6 +257,9 @@ class CsvDecoder:
         if texts is None:
             return np.zeros(len(bodies), bool), pa.array([""] * len(bodies), pa.string())
         regular = pc.and_not(pc.match_substring_regex(texts, pattern), pc.starts_with(texts, BOM))
+        if self._null == "" and count > 1:
+            separators = rf"(^|\n)\x{ord(self._syntax.separator):02x}+(\r?\n|$)"
+            regular = pc.and_not(regular, pc.match_substring_regex(texts, separators))
         return regular.to_numpy(zero_copy_only=False), pc.replace_substring_regex(texts, r"\r?\n$", "")
 
     def _line_counts(self, texts: pa.StringArray) -> Any:
@@ -319,11 +330,6 @@ class _Syntax:
         if closed is None:
             return f"a quote that is not closed: {excerpt(text[at:])}"
         return f"a closing quote with something behind it (within quotes, quotes are doubled): {excerpt(text[at:])}"
-
-
-def _is_blank(line: list[tuple[str, bool]]) -> bool:
-    text, is_quoted = line[0]
-    return len(line) == 1 and not is_quoted and not text.strip(_SPACES)
 
 
 def _names(columns: tuple[Column, ...]) -> tuple[str, ...]:

@@ -33,7 +33,7 @@ from ratchet.formats.port import Decoded, NoRow
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Floating, Integer, Timestamp, Type
 from ratchet.values.arrow import arrow_schema
-from ratchet.values.remedies import probable_unit
+from ratchet.values.remedies import date_pattern, probable_unit
 from ratchet.values.unfit import Unfit, excerpt
 
 if TYPE_CHECKING:
@@ -185,7 +185,7 @@ class _JsonCells(Cells):
             return None
         if isinstance(kind, Timestamp) and kind.unit is None and not kind.patterns:
             digits = raw.strip(b'"').partition(b".")[0]
-            if digits.isdigit() and 9 <= len(digits) <= 20:
+            if digits.isdigit() and 9 <= len(digits) <= 20 and not date_pattern(digits.decode()):
                 unit = probable_unit(len(digits))
                 raise Unfit(excerpt(raw), f"{kind}; declare the unit of a number, probably timestamp({unit})")
         elif _is_sent_as_number(kind) and _QUOTED_NUMBER.fullmatch(raw):
