@@ -325,14 +325,7 @@ def _status_document(spec: Pipeline, status: Status, may_move: bool) -> dict[str
         **document(status),
         "unfinished": unfinished,
         "destinations": destinations,
-        "drift": [
-            {
-                **document(each),
-                "escaped_columns": each.escaped_columns,
-                "time_warnings": [],
-            }
-            for each in status.drift
-        ],
+        "drift": [{**document(each), "escaped_columns": each.escaped_columns} for each in status.drift],
         "in_flight": status.in_flight,
         "topic": status.topic or spec.source.title,
         "sinks": [sink.name for sink in spec.sinks],

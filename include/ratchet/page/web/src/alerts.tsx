@@ -2,7 +2,7 @@ import type { ReactNode } from "react";
 import { ActionButton, TransactionActions, dismissAction } from "./actions";
 import type { Destination, Pause, Pipeline, Refusal, Unfinished } from "./api";
 import { Command, Message, Run, Table } from "./components";
-import { DriftNotice, hasChangedFields, TimeNotice } from "./drift";
+import { DriftNotice, hasChangedFields } from "./drift";
 import { capitalize, counted, number, timestamp } from "./format";
 import { Gaps } from "./gaps";
 import { to, toRecord } from "./hooks";
@@ -104,7 +104,6 @@ export function Alerts({ pipeline }: { pipeline: Pipeline }) {
       {pipeline.next_source && <Notice>Repartitioning takes effect once all earlier offsets are planned. Remaining: {pipeline.next_source.left.map((range) => `${range.topic}-${range.partition} from ${number(range.from_offset)} to ${number(range.until_offset)}`).join(", ") || "none"}.</Notice>}
       <Gaps gaps={pipeline.gaps} />
       {pipeline.drift.filter(hasChangedFields).map((each) => <DriftNotice key={each.topic} drift={each} />)}
-      {pipeline.drift.map((each) => each.time_warnings.length > 0 && <TimeNotice key={each.topic} drift={each} />)}
     </>
   );
 }

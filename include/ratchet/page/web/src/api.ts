@@ -37,7 +37,6 @@ export interface Drift {
   topic: string; sampled: number; undeclared_count: number; escaped_columns: string;
   undeclared: { field: string; rows: number; column: string | null }[];
   vanished: { field: string; rows: number; column: string }[];
-  time_warnings: string[];
 }
 export interface Periods { closed_until: string | null; closing_until: string | null; due_at: string | null; timezone: string }
 export interface Pipeline {

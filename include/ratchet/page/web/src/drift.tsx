@@ -1,18 +1,8 @@
 import type { Drift } from "./api";
 import { Command, Table } from "./components";
-import { capitalize, counted, number } from "./format";
+import { counted, number } from "./format";
 
 export const hasChangedFields = (drift: Drift) => drift.undeclared_count + drift.vanished.length > 0;
-
-/** The timestamps of a topic that are probably in the wrong unit or time zone. */
-export function TimeNotice({ drift }: { drift: Drift }) {
-  return (
-    <section className="note long" aria-label={`Suspect timestamps in ${drift.topic}`}>
-      <strong>Suspect timestamps in topic {drift.topic}</strong>
-      {drift.time_warnings.map((text) => <p key={text}>{capitalize(text)}.</p>)}
-    </section>
-  );
-}
 
 /** The fields of a topic's recent records that differ from its declared columns. */
 export function DriftNotice({ drift }: { drift: Drift }) {

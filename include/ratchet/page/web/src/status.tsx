@@ -65,7 +65,7 @@ export function progress(transaction: Unfinished): string {
 
 export function Status({ pipeline, differences }: { pipeline: Pipeline; differences: SourceDifference[] }) {
   const [kind, label, detail] = statusOf(pipeline, differences);
-  return <><Badge kind={kind}>{label}</Badge>{detail && <small>{detail}</small>}{pipeline.drift.some(hasChangedFields) && <small>Schema drift</small>}{pipeline.drift.some((each) => each.time_warnings.length > 0) && <small>Suspect timestamps</small>}</>;
+  return <><Badge kind={kind}>{label}</Badge>{detail && <small>{detail}</small>}{pipeline.drift.some(hasChangedFields) && <small>Schema drift</small>}</>;
 }
 
 export function DeadLetters({ pipeline: { pipeline: name, dead_letters: letters } }: { pipeline: Pipeline }) {
