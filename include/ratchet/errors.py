@@ -196,13 +196,13 @@ class BadRow(TransformError):
 class MisreadTime(BadRow):
     """A record's time would be stored in the wrong unit or zone; declare the one that the producer uses."""
 
-    code = "RAT-510"
+    code = "RAT-509"
 
 
 class UnappliedChange(BadRow):
     """A change of a source row cannot be applied, so an Upsert would keep the old row; follow the message."""
 
-    code = "RAT-509"
+    code = "RAT-510"
 
 
 class EngineLost(RatchetError):
