@@ -104,7 +104,8 @@ def migrate(
     """Create or upgrade the ledger, bring the tables of some or of all pipelines to their specs, and grant rights."""
     from ratchet.operate.migrate import PartlyMigrated, lines_of
     from ratchet.operate.migrate import migrate as run
-    from ratchet.operate.project.pipeline_warnings import PipelineWarnings
+    from ratchet.operate.project.pipeline_warnings import pipeline_warnings
+    from ratchet.operate.project.spec_errors import SpecErrors
     from ratchet.spark.servers import Servers
     from ratchet.spec.loading import load_pipeline, none_found, read_specs
 
@@ -115,6 +116,10 @@ def migrate(
         specs = list(found.values())
         if not specs and not faults:
             typer.echo(none_found(), err=True)
+    errors = SpecErrors(None if names else specs)
+    wrong = {spec.name: messages for spec in specs if (messages := errors.of(spec))}
+    faults += [f"{name}: {message.removesuffix('.')}" for name, messages in wrong.items() for message in messages]
+    specs = [spec for spec in specs if spec.name not in wrong]
     refused: RatchetError | None = None
     # After an upgrade, neither version could run a pipeline whose spec this one cannot read.
     no_upgrade = f"Correct these specs first, or name the pipelines to migrate: {'; '.join(faults)}" if faults else None
@@ -134,8 +139,7 @@ def migrate(
             )
     except PartlyMigrated as error:
         done, refused = error.done, error
-    warnings = PipelineWarnings(None if names else specs)
-    done = replace(done, spec_warnings=tuple((spec.name, each) for spec in specs for each in warnings.of(spec)))
+    done = replace(done, spec_warnings=tuple((spec.name, each) for spec in specs for each in pipeline_warnings(spec)))
     print_done(done, lines_of(done), as_json)
     # A spec that cannot be read holds up no other pipeline either.
     if faults:

@@ -4,7 +4,7 @@ import pyarrow as pa
 import pytest
 
 from ratchet import Debezium, KafkaConnect, Pipeline, Topic, Upsert
-from ratchet.operate.project.spec_warnings import warnings_of
+from ratchet.operate.project.spec_errors import SpecErrors
 from ratchet.testing import Record, run
 
 from .connect_records import change
@@ -72,9 +72,9 @@ def test_kafka_order_is_right_next_to_snapshots(records):
     assert run(by_key("string"), records)["o"] == [{"id": 1, "v": "new"}]
 
 
-def test_only_an_order_by_event_metadata_gets_a_warning():
-    (warning,) = warnings_of(by_lsn("int"))
-    assert "ordered by source.lsn" in warning and not list(warnings_of(by_key("int")))
+def test_only_an_order_by_event_metadata_is_refused():
+    (error,) = SpecErrors([]).of(by_lsn("int"))
+    assert "ordered by source.lsn" in error and not SpecErrors([]).of(by_key("int"))
 
 
 @pytest.mark.parametrize("end", [[event("d", 0)], [Record(None, {"id": 1})], [event("d", 0), Record(None, {"id": 1})]])

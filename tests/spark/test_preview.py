@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import timedelta
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -10,7 +11,7 @@ import pytest
 from pyspark.sql import functions as F
 from typer.testing import CliRunner
 
-from ratchet import Accumulate, Append, First, Sql, cli
+from ratchet import Accumulate, Append, Sql, cli
 from ratchet.commands import context as command
 from ratchet.errors import RatchetError, RecordsLost, SettingsError, TopicChanged, TransformError
 from ratchet.operate.migrate import migrate
@@ -276,12 +277,12 @@ def test_the_command_prints_a_table_for_each_sink_and_nothing_that_a_terminal_ob
 @pytest.mark.all
 def test_the_command_shows_the_warnings_of_validate(rig, monkeypatch):
     topic = rig.topic()
-    sinks = [First("rows", key="a int", columns="b string"), Accumulate("totals", key="b string", count="n")]
-    spec = spec_of(topic, None, sinks=sinks)
+    sinks = [Append("rows", columns="a int, b string", keep=timedelta(days=1))]
+    spec = spec_of(topic, None, sinks=sinks).model_copy(update={"keep_records": "forever"})
     monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: spec)
     migrate(rig.ledger.url, [spec])
     env = {"RATCHET_LEDGER_URL": rig.ledger.url, "RATCHET_KAFKA": json.dumps(rig.kafka), "RATCHET_SPARK": ""}
-    warning = "sink 'totals' adds up every record"
+    warning = "sink 'rows' keeps its rows for"
     for values, summary in (((), "no records are waiting"), (VALUES[:1], "rows: 1 row")):
         rig.send(topic, *values)
         code, output, _ = here(["preview", "p"], env)

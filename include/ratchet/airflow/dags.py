@@ -15,7 +15,7 @@ from ratchet.airflow.maintenance import maintenance_dag
 from ratchet.airflow.optimize import optimize_dag
 from ratchet.airflow.run import START
 from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
-from ratchet.operate.project.pipeline_warnings import PipelineWarnings
+from ratchet.operate.project.spec_errors import SpecErrors
 from ratchet.spec.dag import MAINTENANCE_DAG
 from ratchet.spec.loading import load_pipeline, modules, read_specs
 from ratchet.spec.periods import PERIODS_DAG
@@ -52,14 +52,15 @@ def create_dags() -> dict[str, DAG]:
 def _build(specs: dict[str, Pipeline]) -> tuple[dict[str, DAG], list[str]]:
     dags: dict[str, DAG] = {}
     problems: list[str] = []
-    warnings = PipelineWarnings(specs.values())
+    errors = SpecErrors(specs.values())
     for name, spec in specs.items():
         is_reserved = name in (MAINTENANCE_DAG, BROKEN_SPECS)
         problem = "This DAG id is reserved. Rename the pipeline." if is_reserved else fault(spec)
+        problem = problem or " ".join(errors.of(spec)) or None
         if problem is None:
             try:
                 # A registered DAG that turns out to be invalid would be an import error of the file.
-                dag = make_dag(spec, auto_register=False, warnings=warnings)
+                dag = make_dag(spec, auto_register=False)
                 dag.validate()
                 dags[name] = dag
             except Exception as error:

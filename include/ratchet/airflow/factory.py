@@ -21,7 +21,8 @@ from ratchet.airflow.run_launcher import BEGIN, PROCESS
 from ratchet.airflow.settle import SettleOperator
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import counted
-from ratchet.operate.project.pipeline_warnings import PipelineWarnings
+from ratchet.operate.project.pipeline_warnings import pipeline_warnings
+from ratchet.operate.project.spec_errors import SpecErrors
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.sql import Sql
@@ -32,12 +33,13 @@ PROCESS_POOL = "RATCHET_PROCESS_POOL"
 A pipeline whose spec names a pool for its tasks has that one."""
 
 
-def make_dag(spec: Pipeline, *, auto_register: bool = True, warnings: PipelineWarnings | None = None) -> DAG:
+def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
     """The DAG whose runs are the pipeline's transactions. Nothing is read or connected to here.
 
-    SpecError where what the spec passes to Airflow cannot be imported. Without the project's `warnings`, the DAG's
-    documentation has only those that involve no other pipeline.
+    SpecError where what the spec passes to Airflow cannot be imported, or where the spec by itself is known to give
+    wrong results.
     """
+    SpecErrors([spec]).check(spec)
     of_tasks = arguments.task_arguments(spec)
     with DAG(
         spec.name,
@@ -49,7 +51,7 @@ def make_dag(spec: Pipeline, *, auto_register: bool = True, warnings: PipelineWa
         max_active_runs=spec.max_in_flight + 2,
         params=_params(spec),  # pyright: ignore[reportArgumentType]: an attrs converter makes it ParamsDict
         tags=["ratchet", *spec.tags],
-        doc_md=describe(spec, (warnings or PipelineWarnings([spec])).of(spec)),
+        doc_md=describe(spec, pipeline_warnings(spec)),
         default_args=of_tasks,
         auto_register=auto_register,
         **arguments.dag_arguments(spec),

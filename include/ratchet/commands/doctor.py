@@ -60,13 +60,14 @@ def _checks(name: str | None, stack: ExitStack) -> Iterator[Check]:
     """Yield the checks for one pipeline or all. A server that is not configured produces a warning."""
     from ratchet.ledger.connection import Ledger
     from ratchet.operate.doctor import database, destinations, environment, pipelines, time_zones, topics
-    from ratchet.operate.project.pipeline_warnings import PipelineWarnings
+    from ratchet.operate.project.spec_errors import SpecErrors
     from ratchet.spec.loading import load_pipeline, read_specs
 
     specs, spec_errors = ([load_pipeline(name)], []) if name else _specs_and_errors(read_specs())
+    errors = SpecErrors(None if name else specs)
+    spec_errors += [f"{spec.name}: {message}" for spec in specs for message in errors.of(spec)]
     yield from environment.checks(spec_errors, specs)
-    warnings = PipelineWarnings(None if name else specs)
-    yield from (environment.warnings_check(spec, warnings) for spec in specs)
+    yield from (environment.warnings_check(spec) for spec in specs)
     yield from (_connections(spec) for spec in specs if spec.lookups or spec.connections)
     ledger = None
     try:

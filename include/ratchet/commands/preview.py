@@ -49,7 +49,8 @@ def preview(
     """Show the sink rows and dead letters that the next records would produce, without writing anything."""
     from ratchet.ledger.transactions import read_line
     from ratchet.operate.preview_ranges import next_records, records_at
-    from ratchet.operate.project.pipeline_warnings import PipelineWarnings
+    from ratchet.operate.project.pipeline_warnings import pipeline_warnings
+    from ratchet.operate.project.spec_errors import SpecErrors
     from ratchet.protocol.offsets.start import lookups, times
     from ratchet.source.kafka import Kafka
     from ratchet.source.offsets import KnownLogs
@@ -60,6 +61,7 @@ def preview(
     if (partition is None) != (offset is None):
         raise typer.BadParameter("--partition and --offset must be used together")
     spec = load_pipeline(name)
+    SpecErrors().check(spec)
     check_not_shadowed(spec)
     connections = servers(spec)
     with Kafka(connections.kafka) as brokers:
@@ -81,7 +83,7 @@ def preview(
         if url and work.ranges:
             session = stack.enter_context(session_for(spec, url, connections.kafka, preview=True))
         result = run(spec, work, connections, session)
-    result = replace(result, warnings=(*PipelineWarnings().of(spec), *result.warnings))
+    result = replace(result, warnings=(*pipeline_warnings(spec), *result.warnings))
     if as_json:
         print_json({**asdict(result), "sinks": {name: [*map(_plain, rows)] for name, rows in result.sinks.items()}})
     else:

@@ -13,7 +13,8 @@ from ratchet.commands.output import print_lines
 from ratchet.errors import RatchetError, SettingsError, SpecError
 from ratchet.extras import check_spec
 from ratchet.operate.project.layout import describe_missing_dag_file
-from ratchet.operate.project.pipeline_warnings import PipelineWarnings
+from ratchet.operate.project.pipeline_warnings import pipeline_warnings
+from ratchet.operate.project.spec_errors import SpecErrors
 from ratchet.operate.user_code import user_code_checks
 from ratchet.spec.code import local_modules
 from ratchet.spec.diagnosis import diagnose
@@ -33,9 +34,10 @@ def validate_specs() -> None:
     errors: list[RatchetError] = []
     for module, _, fault in (each.partition(": ") for each in faults):
         errors += [SpecError(_line(module, problem)) for problem in diagnose(module, fault)]
-    warnings = PipelineWarnings(specs.values())
+    spec_errors = SpecErrors(specs.values())
     for spec in specs.values():
-        if failures := list(_code_errors(spec)):
+        wrong = [SpecError(_line(spec.name, message)) for message in spec_errors.of(spec)]
+        if failures := [*wrong, *_code_errors(spec)]:
             errors += failures
             continue
         for branch in spec.branches:
@@ -44,7 +46,7 @@ def validate_specs() -> None:
             if unchecked := _unchecked(branch):
                 advice = f"After `ratchet migrate`, run `ratchet preview {spec.name}` to check with Spark."
                 typer.echo(f"{spec.name}: {unchecked}. {advice}")
-        for warning in warnings.of(spec):
+        for warning in pipeline_warnings(spec):
             typer.echo(f"warning: {spec.name}: {warning}", err=True)
     for module, names in shadowed(specs):
         typer.echo(

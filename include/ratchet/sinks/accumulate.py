@@ -21,6 +21,7 @@ from ratchet.spec.declaration import LONGEST_NAME, sink_columns
 from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.source import Topic
 from ratchet.spec.sql import Sql
+from ratchet.spec.statement import RECORDS
 from ratchet.spec.types import BIGINT, Boolean, Decimal, Type, Uuid, is_scalar
 
 if TYPE_CHECKING:
@@ -46,12 +47,13 @@ class Accumulate(Keyed, frozen=True):
     """The name of the column with the number of rows."""
     of: Annotated[str, Field(min_length=1)] | None = None
     """The name of a `First` or `Upsert` whose [current rows are totalled](../guides/totals.md#total-unique-rows), in
-    place of the records. It excludes `min` and `max`."""
+    place of the records. It excludes `min` and `max`. `"records"` totals every record, as the default does, and is
+    required where records repeat the rows of a `First` or `Upsert`."""
     _check = field_validator("key", "sum", "min", "max")(lambda ddl: ddl if ddl is None else sink_columns(ddl))
 
     @model_validator(mode="after")
     def _is_exact(self) -> Accumulate:
-        if self.of and (self.min or self.max):
+        if self.derived_from and (self.min or self.max):
             raise ValueError(
                 f"of: a min or max cannot be updated when its row changes. Query it in a view over {self.of!r} instead"
             )
@@ -99,22 +101,27 @@ class Accumulate(Keyed, frozen=True):
 
     @property
     def derived_from(self) -> str | None:
-        return self.of
+        return self.of.removeprefix("sink:") if self.of and self.of.removeprefix("topic:") != RECORDS else None
 
     @property
     def adds_up_records(self) -> bool:
         """Whether a repeated record changes its sums or count."""
-        return bool(self.sum or self.count) and not self.of
+        return bool(self.sum or self.count) and not self.derived_from
 
     def parent_problems(
         self, sinks: Sequence[DeclaredSink], source: Topic | None = None, transform: object = None
     ) -> Iterator[str]:
-        if self.of is None:
+        if self.of == RECORDS and any(sink.name == RECORDS for sink in sinks):
+            yield (
+                f'{self.name!r} has of="{RECORDS}", which means every record, but a sink has that name too. Set '
+                f'of="sink:{RECORDS}" to total that sink, or of="topic:{RECORDS}" to total every record'
+            )
+        if self.derived_from is None:
             return
-        subject = f"{self.name!r} totals {self.of!r}"
+        subject = f"{self.name!r} totals {self.derived_from!r}"
         candidates = {sink.name: sink for sink in sinks if isinstance(sink, Keyed) and sink.has_positions}
-        if self.of in candidates:
-            yield from (f"{subject}, {problem}" for problem in self._column_problems(candidates[self.of]))
+        if self.derived_from in candidates:
+            yield from (f"{subject}, {problem}" for problem in self._column_problems(candidates[self.derived_from]))
             return
         fitting = [repr(name) for name, sink in candidates.items() if not any(self._column_problems(sink))]
         remedy = f"Set of to {' or '.join(fitting)}" if fitting else "Name or add one that has this sink's columns"

@@ -23,6 +23,8 @@ _PIPELINE_FIELDS = {"name", "source", "transform", "sinks", "gates", "private", 
 _IGNORED_FIELDS = {
     "Topic": "begin name pattern join limits ignored_fields",
     "DeclaredSink": "indexes keep renamed to",
+    # A sink whose `of` names another sink is left out entirely.
+    "Accumulate": "of",
     "Periods": "every lateness reopen timezone",
     "Lake": "upkeep",
     "Committer": "timeout revisable",

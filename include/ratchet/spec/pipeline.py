@@ -312,6 +312,11 @@ class Pipeline(Declaration, frozen=True):
         return EventColumn.of(self.event_time, self._sources, self.timezone) if self.event_time else None
 
     @property
+    def date_zone(self) -> str:
+        """The time zone in which a transform is expected to compute dates."""
+        return (self.close and self.close.timezone) or self.timezone
+
+    @property
     def time_label(self) -> str:
         """Names the times that dates refer to, for messages."""
         return f"{self.event_time} values" if self.event_time else "Kafka timestamps"

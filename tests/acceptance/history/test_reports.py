@@ -35,7 +35,7 @@ PIPELINE = Pipeline(
     transform="ratchet_jobs.baskets:transform",
     sinks=[
         Append("lines", columns=f"id bigint, {LINE}"),
-        Accumulate("daily", key="day date, department string", sum="revenue decimal(12,2)"),
+        Accumulate("daily", of="records", key="day date, department string", sum="revenue decimal(12,2)"),
         First("sales", key="id bigint", columns=LINE),
         Accumulate("departments", of="sales", key="department string", sum="revenue decimal(12,2)", count="n"),
     ],

@@ -5,7 +5,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from ratchet.operate.project.spec_warnings import warnings_of
+from ratchet.operate.project.spec_errors import SpecErrors
 
 from .example import blocks_of, follow, opening
 
@@ -17,7 +17,7 @@ def test_day_closes_and_is_restated(postgres):
         json.loads(each.text) for each in blocks_of("periods.md", "## Trigger a DAG") if each.language == "json"
     )
     with opening("periods.md", postgres.ledger_url) as box:
-        assert list(warnings_of(box.spec)) == []
+        assert SpecErrors([]).of(box.spec) == []
         box.close_periods(now - timedelta(seconds=1))
         assert shown.items() <= box.close_periods(now).items()
         late, *output = blocks_of("periods.md", "## Load late records")

@@ -3,6 +3,7 @@
 import json
 import sys
 
+import psycopg
 import pytest
 from markdown_it import MarkdownIt
 
@@ -23,7 +24,7 @@ SPECS = {
     sinks=[Upsert("latest", key="id bigint not null", columns="amount int", to=KafkaTopic("changes"))],
 )""",
     "total": """PIPELINE = Pipeline(
-    name="total", source=Topic("changes", value=Json("amount int")), sinks=[Accumulate("total", sum="amount int")]
+    name="total", source=Topic("changes", value=Json("amount int")), sinks=[Accumulate("total", max="amount int")]
 )""",
 }
 
@@ -47,7 +48,7 @@ def text_of(markdown):
     return "".join(token.content for token in tokens), {token.type for token in tokens}
 
 
-@pytest.mark.parametrize(("name", "problem"), [("latest", "filters on amount"), ("total", "the changelog of sink")])
+@pytest.mark.parametrize(("name", "problem"), [("latest", "filters on amount")])
 def test_same_warnings_everywhere(package, ledger_url, name, problem):
     env = {"RATCHET_LEDGER_URL": ledger_url, "RATCHET_KAFKA": "", "RATCHET_SPARK": "", "RATCHET_AIRFLOW_URL": ""}
     prefix = f"warning: {name}: "
@@ -61,6 +62,22 @@ def test_same_warnings_everywhere(package, ledger_url, name, problem):
         (finding,) = (each for each in findings if (each["code"], each["pipeline"]) == ("spec-warning", name))
         assert (finding["severity"], f"{finding['what']}. {finding['remedy']}") == ("warning", warning)
     assert warning.replace("`", "") in text_of(create_dags()[name].doc_md)[0]
+
+
+def test_a_wrong_spec_is_refused_everywhere_and_holds_up_no_other(package, ledger_url):
+    env = {"RATCHET_LEDGER_URL": ledger_url, "RATCHET_KAFKA": "", "RATCHET_SPARK": "", "RATCHET_AIRFLOW_URL": ""}
+    (package / "total.py").write_text(IMPORTS + SPECS["total"].replace("max=", "sum="))
+    problem = "total: sink 'total' adds up topic 'changes'"
+    for command in (["validate"], ["migrate"], ["migrate", "total"], ["preview", "total"], ["doctor", "--json"]):
+        code, output, errors = here(command, env)
+        assert code and problem in output + errors, command
+    with psycopg.connect(ledger_url) as conn:
+        assert conn.execute("select to_regclass('latest')::text, to_regclass('total')").fetchone() == ("latest", None)
+    dags = create_dags()
+    assert "latest" in dags and "total" not in dags and problem in dags["ratchet_broken_specs"].doc_md
+    (package / "total.py").write_text(IMPORTS + SPECS["total"].replace("max=", 'of="records", sum='))
+    del sys.modules[f"{package.name}.total"]
+    assert here(["migrate"], env)[0] == 0 and "total" in create_dags()
 
 
 def test_user_text_is_no_markup():

@@ -8,7 +8,7 @@ import pytest
 from ratchet import Periods
 from ratchet.errors import BrokerUnreachable
 from ratchet.operate.periods.closing import advance
-from ratchet.operate.project.spec_warnings import warnings_of
+from ratchet.operate.project.spec_errors import SpecErrors
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import format_status
 from ratchet.telemetry.exporter import Poller
@@ -50,19 +50,19 @@ def test_berlin_periods_close_at_local_midnight(postgres, every):
 @pytest.mark.parametrize(
     ("zone", "advice", "end", "day"),
     [
-        ("Europe/Berlin", {"every": "day"}, 22, "2024-03-31"),
+        ("Europe/Berlin", {"timezone": "Europe/Berlin"}, 22, "2024-03-31"),
         ("America/New_York", {"timezone": "America/New_York"}, 4, "2024-03-30"),
         ("Europe/Berlin", {"timezone": "UTC"}, 24, "2024-03-31"),
     ],
 )
-def test_warning_can_be_followed_without_a_migration(postgres, zone, advice, end, day):
+def test_error_can_be_followed_without_a_migration(postgres, zone, advice, end, day):
     with Shop(local(zone, 24 * HOUR), postgres.ledger_url) as shop:
         shop.commit([sale(1, -12)])
         assert shop.close_periods(at(1))["closed"] == span(None, 0)
-        (warning,), code = warnings_of(shop.spec), shop.spec.code_hash
-        assert all(f'{option}="{value}"' in warning for option, value in advice.items())
+        (error,), code = SpecErrors([]).of(shop.spec), shop.spec.code_hash
+        assert all(f'{option}="{value}"' in error for option, value in advice.items())
         shop.spec = shop.spec.model_copy(update={"close": local(zone, **{"every": 24 * HOUR} | advice).close})
-        assert (list(warnings_of(shop.spec)), shop.spec.code_hash, shop.close_periods(at(end))) == ([], code, None)
+        assert (SpecErrors([]).of(shop.spec), shop.spec.code_hash, shop.close_periods(at(end))) == ([], code, None)
         shop.commit([sale(2, -0.5), sale(3, 0.5)])
         event = shop.close_periods(at(end + 1))
         assert (event["closed"], event["closed_periods"], event["restated"]) == (span(0, end), [day], None)

@@ -7,7 +7,7 @@ import pytest
 
 from ratchet import Accumulate, Append, Json, KafkaConnect, Periods, Sql, Topic
 from ratchet.errors import SpecError
-from ratchet.operate.project.spec_warnings import warnings_of
+from ratchet.operate.project.spec_errors import SpecErrors
 from ratchet.testing import run
 
 from .sales import Shop, pipeline
@@ -53,4 +53,4 @@ def test_period_shorter_than_a_day_is_refused():
 def test_totals_by_month_of_the_date_need_no_zone():
     transform = Sql(monthly="select trunc(d, 'month') as month from records")
     spec = by_date("America/Chicago", transform=transform, sinks=[Accumulate("monthly", key="month date", count="n")])
-    assert list(warnings_of(spec)) == []
+    assert SpecErrors([]).of(spec) == []

@@ -1,11 +1,10 @@
 """Warnings about valid specs, connections and project files that probably do not do what their author expects."""
 
 import json
-from datetime import timedelta
 
 import pytest
 
-from ratchet import Accumulate, Debezium, First, Json, Periods, Pipeline, Sql, Topic, Upsert
+from ratchet import Debezium, Json, Pipeline, Sql, Topic, Upsert
 from ratchet.airflow import connections
 from ratchet.operate.project.spec_warnings import warnings_of
 from ratchet.spark.deployment.credentials import credential_warnings
@@ -17,7 +16,6 @@ SOURCES = {
     "debezium": Topic("t", key=Json("id bigint"), value=Debezium("amount int")),
     "no deletions": Topic("t", key=Json("id bigint"), value=Json("amount int")),
 }
-TIMES = "id bigint, ms bigint, sold timestamp not null, paid timestamp, sent timestamp not null from _timestamp"
 
 
 @pytest.mark.parametrize("source", SOURCES)
@@ -38,37 +36,6 @@ def test_filters_that_drop_deletions(source, clause, drops_deletions):
     sink = Upsert("latest", key="id bigint", columns="amount int")
     warnings = warnings_of(Pipeline(name="p", source=SOURCES[source], transform=transform, sinks=[sink]))
     assert ["filters on amount" in each for each in warnings] == [True] * (drops_deletions and source != "no deletions")
-
-
-@pytest.mark.parametrize("is_derived", [False, True])
-@pytest.mark.parametrize(
-    ("close", "key", "items", "other"),
-    [
-        ("sold", "paid timestamp", None, "paid"),
-        ("sold", "sold timestamp, paid timestamp", None, None),
-        ("sold", "ms bigint", None, None),
-        ("sold", "paid timestamp", "records.paid", "paid"),
-        ("sold", "h timestamp", "date_trunc('hour', PAID) h", "paid"),
-        ("sold", "h timestamp", "date_trunc('hour', sold) as h, paid", None),
-        ("sold", "sold timestamp", "paid as sold", "paid"),
-        ("sold", "paid timestamp", "sold as paid", None),
-        ("sold", "d string", "date_format(paid, 'yyyy') as d", "paid"),
-        ("sold", "h timestamp", "timestamp_millis(ms) as h", "ms"),
-        ("sold", "d date", "date(_timestamp) as d", "_timestamp"),
-        ("sent", "d date", "date(_timestamp) as d", None),
-    ],
-)
-def test_totals_grouped_by_another_time(is_derived, close, key, items, other):
-    sinks = [First("once", key="id bigint", columns=key)] if is_derived else []
-    sinks.append(Accumulate("totals", key=key, count="n", of="once" if is_derived else None))
-    spec = Pipeline(
-        name="p",
-        source=Topic("t", value=Json(TIMES)),
-        transform=items and Sql({sinks[0].name: f"select id, {items} from records"}),  # noqa: S608
-        sinks=sinks,
-        close=Periods(close, every=timedelta(hours=1), lateness=timedelta(0)),
-    )
-    assert [f"grouped by {other}, but" in each for each in warnings_of(spec)] == [True] * bool(other)
 
 
 @pytest.mark.parametrize(("chosen", "is_hidden"), [("make('a')", True), ("PIPELINES[0]", False), ("None", False)])

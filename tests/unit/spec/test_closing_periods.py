@@ -6,7 +6,7 @@ import pytest
 
 from ratchet import Append, Json, Periods, Pipeline, Route, Topic, Upsert
 from ratchet.errors import SpecError
-from ratchet.operate.project.spec_warnings import warnings_of
+from ratchet.operate.project.spec_errors import SpecErrors
 from ratchet.testing import run
 from tests.ledger.periods.sales import COLUMNS, at, pipeline, sale
 
@@ -33,12 +33,12 @@ def test_refusal_names_the_alternative(changes, remedy):
 
 
 @pytest.mark.parametrize(
-    ("zone", "hours", "warns"),
-    [("UTC", 24, False), ("Europe/Oslo", 1, True), ("Europe/London", 24, True), ("Asia/Kolkata", 1, True)],
+    ("zone", "hours", "is_refused"),
+    [("UTC", 24, False), ("Europe/Oslo", 1, False), ("Europe/London", 24, True), ("Asia/Kolkata", 1, True)],
 )
-def test_warning_for_utc_periods_in_another_zone(zone, hours, warns):
+def test_error_for_utc_periods_in_another_zone(zone, hours, is_refused):
     spec = pipeline(timezone=zone, close=Periods("at", every=hours * HOUR, lateness=HOUR))
-    assert any("midnight UTC" in warning for warning in warnings_of(spec)) == warns
+    assert any("midnight UTC" in error for error in SpecErrors([]).of(spec)) == is_refused
 
 
 @pytest.mark.parametrize("hours", [0, -1, 7, 168, 1 / 120])

@@ -1,4 +1,4 @@
-"""Accumulate(of=…) in specs, warnings and `ratchet.testing`."""
+"""Accumulate(of=…) in specs, errors and `ratchet.testing`."""
 
 from decimal import Decimal
 
@@ -8,7 +8,7 @@ import pytest
 from examples.payment_totals import PIPELINE
 from ratchet import Accumulate, Append, Condition, First, Json, MaxChange, Pipeline, Route, Sql, Topic, Upsert, testing
 from ratchet.errors import SpecError
-from ratchet.operate.project.spec_warnings import warnings_of
+from ratchet.operate.project.spec_errors import SpecErrors
 from ratchet.testing import Record
 
 COLUMNS = "shop string, amount bigint"
@@ -79,13 +79,13 @@ def test_advice_omits_remedies_that_would_fail(topic):
 
 def test_advice_to_set_of_lists_every_step():
     ids, totals = First("rows", key="id string", columns="shop string"), {"of": None, "max": "amount bigint"}
-    (warning,) = warnings_of(spec(ids, TOTALS.model_copy(update=totals), transform=Sql(rows=SELECT, totals=SELECT)))
+    (error,) = SpecErrors([]).of(spec(ids, TOTALS.model_copy(update=totals), transform=Sql(rows=SELECT, totals=SELECT)))
     assert (
         "set of=\"rows\" and remove 'totals' from the transform and move min and max to another Accumulate and "
-        "declare `amount bigint` in 'rows'," in warning
+        "declare `amount bigint` in 'rows'," in error
     )
     peak = Accumulate("peak", key="shop string", max="amount bigint")
-    assert not list(warnings_of(spec(FIRST, TOTALS, peak, transform=Sql(rows=SELECT, peak=SELECT))))
+    assert not SpecErrors([]).of(spec(FIRST, TOTALS, peak, transform=Sql(rows=SELECT, peak=SELECT)))
 
 
 @pytest.mark.parametrize("gate", [MaxChange("totals", 2), Condition("some", "exists (select from totals)")])
@@ -106,10 +106,10 @@ def test_totals_leave_the_hash_unchanged(transform):
 
 
 @pytest.mark.parametrize("parent", [FIRST, UPSERT])
-def test_warning_about_counted_duplicates(parent):
-    (warning,) = warnings_of(spec(parent, TOTALS.model_copy(update={"of": None})))
-    assert 'set of="rows"' in warning
-    assert not list(warnings_of(spec(parent, TOTALS, Accumulate("peak", max="amount bigint"))))
+def test_error_about_counted_duplicates(parent):
+    (error,) = SpecErrors([]).of(spec(parent, TOTALS.model_copy(update={"of": None})))
+    assert 'set of="rows"' in error
+    assert not SpecErrors([]).of(spec(parent, TOTALS, Accumulate("peak", max="amount bigint")))
 
 
 def test_totals_belong_to_the_route_of_their_parent():

@@ -8,7 +8,7 @@ import pytest
 from examples.daily_totals import PIPELINE as DAILY
 from ratchet import Json, Periods, Sql, Topic
 from ratchet.errors import SpecError
-from ratchet.operate.project.spec_warnings import warnings_of
+from ratchet.operate.project.spec_errors import SpecErrors
 from ratchet.spec.calendar import Calendar
 from ratchet.testing import run
 from tests.ledger.periods.sales import at, pipeline
@@ -56,7 +56,7 @@ def test_time_zone_of_periods(options, due):
     spec = pipeline(timezone="Asia/Kolkata", close=Periods("at", lateness=HOUR, **options))
     assert spec.close.due_until(at(10), spec.timezone) == datetime.fromisoformat(due)
     assert spec.plan_hash == pipeline().plan_hash
-    assert bool(list(warnings_of(spec))) == (options == {"every": 24 * HOUR})
+    assert bool(SpecErrors([]).of(spec)) == (options == {"every": 24 * HOUR})
 
 
 @pytest.mark.parametrize(
@@ -78,26 +78,26 @@ def test_epoch_timestamps(unit, scale):
 
 
 @pytest.mark.parametrize("day", ["to_date({})", "cast({} as date)", "date(date_trunc('MONTH', {}))"])
-def test_warning_for_local_periods_with_utc_totals(day):
-    def warnings(time):
+def test_error_for_local_periods_with_utc_totals(day):
+    def errors(time):
         transform = Sql(receipts=f"select id, amount, {day.format(time)} as day from records")  # noqa: S608
-        return list(warnings_of(DAILY.model_copy(update={"transform": transform})))
+        return SpecErrors([]).of(DAILY.model_copy(update={"transform": transform}))
 
     advice = "from_utc_timestamp(paid_at, 'Europe/Berlin')"
-    assert advice in warnings("paid_at")[0] and warnings(advice) == []
+    assert advice in errors("paid_at")[0] and errors(advice) == []
     for zone in ("America/New_York", "Africa/Lagos", "+01:00", "UTC"):
         for time in (f"from_utc_timestamp(paid_at, '{zone}')", f"convert_timezone('UTC', '{zone}', paid_at)"):
-            (warning,) = warnings(time)
-            assert f"dates in {zone}," in warning and advice in warning
-    assert advice in warnings("to_utc_timestamp(paid_at, 'Europe/Berlin')")[0]
-    assert "dates in UTC" in warnings("from_utc_timestamp(date_trunc('day', paid_at), 'Europe/Berlin')")[0]
-    assert warnings(f"convert_timezone('Europe/Berlin', 'UTC', date_trunc('day', {advice}))") == []
+            (error,) = errors(time)
+            assert f"dates in {zone}," in error and advice in error
+    assert advice in errors("to_utc_timestamp(paid_at, 'Europe/Berlin')")[0]
+    assert "in UTC, but" in errors("from_utc_timestamp(date_trunc('day', paid_at), 'Europe/Berlin')")[0]
+    assert errors(f"convert_timezone('Europe/Berlin', 'UTC', date_trunc('day', {advice}))") == []
     for zone in ("'Europe/Paris'", "shop_zone", "'ECT'", "''", "'Europe'", "coalesce(shop_zone, 'UTC')"):
-        assert warnings(f"from_utc_timestamp(paid_at, {zone})") == []
+        assert errors(f"from_utc_timestamp(paid_at, {zone})") == []
 
 
-def test_warning_for_utc_periods_with_local_totals():
-    (warning,) = warnings_of(DAILY.model_copy(update={"timezone": "UTC"}))
-    assert "dates in Europe/Berlin, but periods close in UTC" in warning and 'timezone="Europe/Berlin"' in warning
+def test_error_for_utc_periods_with_local_totals():
+    (error,) = SpecErrors([]).of(DAILY.model_copy(update={"timezone": "UTC"}))
+    assert "dates in Europe/Berlin, but periods close in UTC" in error and 'timezone="Europe/Berlin"' in error
     close = DAILY.close.model_copy(update={"timezone": "Europe/Berlin"})
-    assert not list(warnings_of(DAILY.model_copy(update={"timezone": "UTC", "close": close})))
+    assert not SpecErrors([]).of(DAILY.model_copy(update={"timezone": "UTC", "close": close}))

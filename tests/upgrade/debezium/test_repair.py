@@ -14,6 +14,7 @@ from ratchet import Debezium, KafkaConnect, Pipeline, Topic, Upsert, cli
 from ratchet.commands import context as command
 from ratchet.errors import RatchetError
 from ratchet.operate.migrate import migrate
+from ratchet.spark.servers import Servers
 from tests.formats.connect_records import change, change_schema, plain, struct
 from tests.spark.conftest import rig, session
 from tests.spark.test_cut_logs import drain
@@ -66,9 +67,11 @@ def test_replay_corrects_misread_values_and_a_new_sink_corrects_the_order(rig, s
         monkeypatch.setenv(name, value)
     command.variables.cache_clear()
 
-    ratchet("migrate")
+    with pytest.raises(RatchetError, match="ordered by source.lsn"):
+        cli.app(["migrate"], standalone_mode=False)
+    # The library still accepts the spec, so the repairs can be checked on the rows that the old release wrote.
+    migrate(rig.ledger.url, [PIPELINE], servers=lambda _: Servers(rig.kafka, {}))
     assert prices(rig) == {1: -26587, 2: None, 3: None}
-    assert "ordered by source.lsn" in CliRunner().invoke(cli.app, ["validate"]).output
     result = CliRunner().invoke(cli.app, ["verify", "prices", "--recompute"])
     assert result.exit_code and "older decoder version 1" in " ".join(result.output.split())
 

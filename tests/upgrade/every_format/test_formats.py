@@ -115,6 +115,7 @@ def test_upgrade(number, deployment, spark_connect, kafka_properties, monkeypatc
 
 def deploy(monkeypatch, transform):
     monkeypatch.setenv("UPGRADE_TRANSFORM", transform)
+    monkeypatch.setenv("UPGRADE_EDITED", "1")
     sys.modules.pop(f"{__package__}.pipelines.shop", None)
 
 

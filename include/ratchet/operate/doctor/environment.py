@@ -19,7 +19,7 @@ from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
 from ratchet.errors import SettingsError, SpecError
 from ratchet.operate.doctor.finding import Check, Finding, fault, ok, warning
 from ratchet.operate.doctor.versions import check_version
-from ratchet.operate.project.pipeline_warnings import PipelineWarnings
+from ratchet.operate.project.pipeline_warnings import pipeline_warnings
 from ratchet.operate.user_code import check_user_code
 from ratchet.spec.dag import MAINTENANCE_DAG
 from ratchet.spec.periods import PERIODS_DAG
@@ -41,9 +41,9 @@ def checks(faults: Iterable[str], specs: Iterable[Pipeline] = ()) -> Iterator[Ch
     yield Check("spec", partial(_specs, [*faults]))
 
 
-def warnings_check(spec: Pipeline, warnings: PipelineWarnings) -> Check:
+def warnings_check(spec: Pipeline) -> Check:
     def findings() -> Iterator[Finding]:
-        for message in warnings.of(spec):
+        for message in pipeline_warnings(spec):
             problem, _, remedy = message.partition(". ")
             yield warning("spec-warning", problem, remedy or "Correct the spec.")
 

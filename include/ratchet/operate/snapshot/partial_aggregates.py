@@ -38,7 +38,7 @@ class PartialAggregate:
 
 def partial_aggregates(conn: Connection, spec: Pipeline) -> tuple[PartialAggregate, ...]:
     """Examine the unpruned transactions of each sink that a migration has given more columns."""
-    sinks = [sink for sink in spec.sinks if isinstance(sink, Accumulate) and not sink.of]
+    sinks = [sink for sink in spec.sinks if isinstance(sink, Accumulate) and not sink.derived_from]
     extended = _extended_tables(conn, spec.name) if sinks else set[str]()
     return tuple(each for sink in sinks if ".".join(sink.table) in extended for each in _of_sink(conn, spec.name, sink))
 

@@ -12,7 +12,7 @@ _FIRST = Pipeline(
         Upsert("accounts_last", key="id bigint", columns="owner string, balance bigint"),
         Accumulate(
             "accounts_sums", key="owner string", sum="balance bigint", min="balance bigint", max="balance bigint",
-            count="n",
+            count="n", of="records",
         ),
     ],
     max_records=40_000,

@@ -48,7 +48,7 @@ _FIRST = Pipeline(
             ],
         ),
         Accumulate(
-            "sent_sums", key="shard int not null", sum="balance bigint", count="n", to=[
+            "sent_sums", of="records", key="shard int not null", sum="balance bigint", count="n", to=[
                 Table("sent.sums", database="elsewhere"), DeltaLake(f"{_HOME}/sums"),
                 Custom("tests.participants.key_files:KeyFiles", f"{_HOME}/keys"),
             ],
@@ -57,7 +57,9 @@ _FIRST = Pipeline(
             "sent_first", key="id bigint", columns="owner string, balance bigint",
             to=SqlTable("sent_first", database="maria"),
         ),
-        Accumulate("sent_total", sum="balance bigint", count="n", to=Table("sent.total", database="elsewhere")),
+        Accumulate(
+            "sent_total", of="records", sum="balance bigint", count="n", to=Table("sent.total", database="elsewhere")
+        ),
         Append("sent_files", columns=_ROWS, into=Files(f"{_HOME}/direct-files", partition_by="region")),
         Append("sent_delta", columns=_ROWS, into=DeltaLake(f"{_HOME}/direct-delta")),
         Append("sent_iceberg", columns=_ROWS, into=Iceberg("sent.direct", catalog="lakehouse")),

@@ -8,6 +8,8 @@ import ratchet as r
 FORMAT, HOME = int(os.environ["UPGRADE_FORMAT"]), os.environ["UPGRADE_HOME"]
 KEY, VALUES, AMOUNT = "customer string not null", "id bigint, amount decimal(12,2)", "amount decimal(12,2)"
 COLUMNS, MEASURES = f"{KEY}, id bigint not null, {AMOUNT}", {"sum": AMOUNT, "count": "orders"}
+# The edit that `ratchet validate` asks for. It must leave the code hash unchanged.
+EDITS = {"of": "records"} if os.environ.get("UPGRADE_EDITED") else {}
 
 
 def copies(sink):
@@ -18,7 +20,7 @@ def copies(sink):
 
 sinks = [
     r.Append("orders", columns=COLUMNS, **copies("orders")),
-    r.Accumulate("totals", key=KEY, min=AMOUNT, max=AMOUNT, **MEASURES, **copies("totals")),
+    r.Accumulate("totals", key=KEY, min=AMOUNT, max=AMOUNT, **MEASURES, **EDITS, **copies("totals")),
     r.Upsert("latest", key=KEY, columns=VALUES, **copies("latest")),
 ]
 if FORMAT >= 2:

@@ -1,0 +1,84 @@
+"""Refuses to deploy a spec that is known to give wrong results.
+
+Such a spec can still be loaded, so that `status`, `erase` and the other commands work until it is corrected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+
+from ratchet.errors import SpecError
+from ratchet.formats.connect import KafkaConnect
+from ratchet.formats.debezium import Debezium
+from ratchet.operate.project.date_errors import date_errors
+from ratchet.operate.project.expressions import inputs_of, statement_for
+from ratchet.operate.project.total_errors import changelog_errors, duplicate_errors, record_totals
+from ratchet.sinks.upsert import Upsert
+from ratchet.spec.loading import read_specs
+from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.source import Topic
+
+_FLATTENED_POSITIONS = ("__source_", "__lsn", "__pos", "__scn")
+
+
+class SpecErrors:
+    """The errors of a project's pipelines. Finding them imports no transform and contacts no server.
+
+    Without `project`, the project's specs are read if an error depends on them.
+    """
+
+    def __init__(self, project: Iterable[Pipeline] | None = None) -> None:
+        self._project = project
+
+    def of(self, spec: Pipeline) -> list[str]:
+        """Return a pipeline's distinct errors, without its name. Each states a problem and then the edit."""
+        messages: list[str] = []
+        for branch in spec.branches:
+            publishers = self._publishers if record_totals(branch) else ()
+            messages += [*duplicate_errors(branch), *changelog_errors(branch, publishers)]
+            messages += [*_order_errors(branch), *date_errors(branch)]
+        return list(dict.fromkeys(messages))
+
+    def check(self, spec: Pipeline) -> None:
+        """Raise SpecError with all of a pipeline's errors, if it has any."""
+        if messages := self.of(spec):
+            raise SpecError(" ".join(f"{spec.name}: {message}" for message in messages))
+
+    @cached_property
+    def _publishers(self) -> list[Pipeline]:
+        """The pipelines that write to Kafka."""
+        project = read_specs()[0].values() if self._project is None else self._project
+        return [spec for spec in project if any(each.is_log for sink in spec.sinks for each in sink.destinations)]
+
+
+def _order_errors(spec: Pipeline) -> Iterator[str]:
+    if not (positions := _log_positions(spec.source)):
+        return
+    columns = {column.name.lower() for column in spec.source.columns}
+    for sink in spec.sinks:
+        if not (isinstance(sink, Upsert) and sink.order):
+            continue
+        inputs = inputs_of(statement_for(spec, sink.name), sink.order.lower()) & columns
+        if inputs and inputs <= positions.keys():
+            edit = "Set order to a version column of the source table"
+            if not spec.source.is_several:
+                key = "" if sink.mirrors_keys_of(spec.source) else " and use the Kafka key as the key of Topic and sink"
+                edit = f'Remove order="{sink.order}"{key}, or set order to a version column of the source table'
+            yield (
+                f"sink {sink.name!r} is ordered by {', '.join(sorted(positions[name] for name in inputs))}, which can "
+                f"rank a snapshot row above a later change and so lose an update. {edit}. If the sink has rows, give "
+                "it a new name, and fill it with a replay or a new snapshot."
+            )
+
+
+def _log_positions(source: Topic) -> dict[str, str]:
+    """Return the field of each column that locates a change in the source database's log, by lowercase name."""
+    match source.value:
+        case Debezium():
+            columns, prefixes = source.value.enveloping, ("source.", "_binlog")
+        case KafkaConnect():
+            columns, prefixes = source.value.fields, _FLATTENED_POSITIONS
+        case _:
+            return {}
+    return {each.name.lower(): str(each.source) for each in columns if str(each.source).strip('"').startswith(prefixes)}

@@ -1,0 +1,29 @@
+"""The edits that name a total's input keep the loaded rows."""
+
+import pytest
+
+from ratchet import Accumulate, First, Json, Pipeline, Topic
+from ratchet.testing import Sandbox
+
+PAYMENT = {"id": 1, "amount": 10}
+
+
+def payments(parent, of):
+    sinks = [First(parent, key="id int", columns="amount int"), Accumulate("totals", of=of, sum="amount int")]
+    return Pipeline(name="p", source=Topic("t", value=Json("id int, amount int")), sinks=sinks)
+
+
+@pytest.mark.parametrize(("parent", "of"), [("payments", "records"), ("records", "topic:records")])
+def test_of_records_continues_the_totals(postgres, parent, of):
+    with Sandbox(payments(parent, None), postgres.ledger_url) as box:
+        box.commit([PAYMENT])
+        box.deploy(payments(parent, of))
+        box.commit([PAYMENT])
+        assert box.query("select amount_sum from totals") == [{"amount_sum": 20}] and box.verify() == []
+
+
+def test_totals_of_a_sink_named_records(postgres):
+    with Sandbox(payments("records", "sink:records"), postgres.ledger_url) as box:
+        box.commit([PAYMENT])
+        box.commit([PAYMENT, PAYMENT | {"id": 2}])
+        assert box.query("select amount_sum from totals") == [{"amount_sum": 20}] and box.verify() == []
