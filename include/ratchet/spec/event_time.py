@@ -52,7 +52,10 @@ def event_time_problems(name: str, sources: Sequence[Topic]) -> Iterator[str]:
     """Yield the reasons why a column cannot be the event time. With routes, one source that declares it is enough."""
     columns = [(source, column) for source in sources for column in source.columns]
     if name == "_timestamp":
-        yield "dates refer to Kafka timestamps by default. Remove event_time"
+        yield (
+            "dates refer to Kafka timestamps by default. Remove event_time, or with close, name a column that is "
+            "declared as `timestamp from _timestamp`"
+        )
     elif all(column.name != name for _, column in columns):
         usable = dict.fromkeys(repr(each.name) for _, each in columns if isinstance(each.type, Timestamp | Date))
         remedy = f"Use {' or '.join(usable)}" if usable else "Declare a timestamp or date column in the topic's format"

@@ -113,9 +113,9 @@ class Pipeline(Declaration, frozen=True):
     keep_records: timedelta | Literal["forever"] | None = None
     """How long the ledger [keeps each transaction's input](../operations/kept-records.md), so that replays do not need
     Kafka: a `timedelta`, or `"forever"`. By default no records are kept."""
-    event_time: Annotated[str, Field(min_length=1)] | None = None
+    event_time: Annotated[str, Field(min_length=1)] | None = Field(default=None, validate_default=True)
     """The source's timestamp or date column that the [dates of a backfill or replay](../guides/event-time.md) refer
-    to. By default they mean Kafka's timestamps."""
+    to. It defaults to the column of `close`. Without either, they mean Kafka's timestamps."""
     topic_pattern: str | None = None
     """With `routes`: a regular expression for the whole names of the topics that should have a route. `ratchet status`
     names those that have none. It does not change which topics are read."""
@@ -124,6 +124,12 @@ class Pipeline(Declaration, frozen=True):
     of the database. Existing tables and keys keep their collation."""
 
     _check_pattern = field_validator("topic_pattern")(check_pattern)
+
+    @field_validator("event_time")
+    @classmethod
+    def _default_to_periods(cls, given: str | None, info: ValidationInfo) -> str | None:
+        close: Periods | None = info.data.get("close")
+        return given or (close.column if close else None)
 
     @field_validator("keep_records", mode="before")
     @classmethod
@@ -209,7 +215,7 @@ class Pipeline(Declaration, frozen=True):
         if isinstance(self.transform, Sql):
             for misfit in self.transform.misfits(self.source, self.sinks, DEAD_LETTERS):
                 yield f"transform: {misfit}"
-        if self.event_time is not None:
+        if self.event_time is not None and not (self.close and self.close.column == self.event_time):
             yield from (f"event_time: {problem}" for problem in event_time_problems(self.event_time, self._sources))
         if self.close is not None and self.routes:
             yield "close: cannot be combined with routes. Read that topic in a separate pipeline with source="

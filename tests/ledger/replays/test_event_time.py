@@ -163,6 +163,13 @@ def test_pruned_dates_are_remembered(load, monkeypatch, first):
     assert bool(overlap(box, "2098-01-01").warnings) == (first is None)
 
 
+def test_dates_default_to_the_column_of_the_periods(load):
+    close = Periods("at", every="day", lateness=timedelta(0))
+    box = load(declare(at="at timestamp not null", event_time=None, close=close), [sale(1)], [sale(5)])
+    assert overlap(box, day(5).date().isoformat()) == Overlap((2,))
+    assert overlap(box, PUBLISHED.date().isoformat()) == Overlap(())
+
+
 @slow
 @pytest.mark.parametrize("sink", [Append("sales", columns="v bigint"), First("sales", key="v bigint not null")])
 def test_restatement_is_bounded(load, sink):
@@ -173,7 +180,7 @@ def test_restatement_is_bounded(load, sink):
         span = box.close_periods(day(20))["restated"]
         return [span[end] and datetime.fromisoformat(span[end]) for end in ("from", "until")]
 
-    box = load(spec(event_time=None), [sale(1)])
+    box = load(spec().model_copy(update={"event_time": None}), [sale(1)])
     box.deploy(spec())
     box.commit([sale(5, at=day(5) + timedelta(hours=7))])
     box.commit([sale(9)])

@@ -197,7 +197,8 @@ _CLOSING = _with(
     sinks=[*SENT, *_totals(DISTINCT, "b string")],
     close=Periods("paid_at", every="day", lateness=LATENESS),
     timezone=ZONE,
-)
+).model_copy(update={"event_time": None})
+"""The simulation's backfills select by Kafka timestamps."""
 _ROUTES = [
     _route(NAMES[0], Json("a bigint"), EVERY, ACCUMULATED),
     _route(NAMES[1], Text("a bigint"), *_totals(LAST, "k string")),
