@@ -11,10 +11,9 @@ from sqlalchemy import select, update
 
 from ratchet import Append, Pipeline, Topic
 from ratchet.dev.stack import Stack
-from ratchet.errors import BrokerUnreachable, RecordsLost
+from ratchet.errors import BrokerUnreachable, NotGranted, RecordsLost
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import identity
-from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import accept_loss
 from ratchet.operate.deletion.drop import drop
@@ -23,7 +22,6 @@ from ratchet.operate.migrate import migrate
 from ratchet.operate.next_plan import upcoming
 from ratchet.operate.upkeep import mirror
 from ratchet.protocol.begin import begin
-from ratchet.protocol.offsets.start import read_start
 from ratchet.source.kafka import Kafka
 from ratchet.testing.sandbox import _database
 from tests.ledger.staging import always_active
@@ -72,11 +70,6 @@ def fail_group_lookups(monkeypatch, error):
     monkeypatch.setattr("ratchet.source.client.TAKEOVER_SECONDS", 0)
 
 
-def stored_start(ledger):
-    with ledger.snapshot() as conn:
-        return str(read_start(conn, read_line(conn, "p")))
-
-
 @pytest.mark.parametrize("case", ["begin", "route", "join", "added route"])
 def test_restore_skips_nothing(driven, backup, make_topic, monkeypatch, case):
     other, topic = make_topic(), make_topic()
@@ -109,12 +102,15 @@ def test_restore_skips_nothing(driven, backup, make_topic, monkeypatch, case):
     assert plan(backup, spec) == [(topic, 0, 2), (topic, 0, 3), (topic, 0, 4), (topic, 1, 0)]
 
 
-def test_denied_lookup_is_recorded(driven, make_topic, monkeypatch):
-    fail_group_lookups(monkeypatch, GroupAuthorizationFailedError())
-    spec = single(make_topic(), "latest")
-    migrate(driven.ledger.url, [spec])
-    begin(driven.ledger, spec, Run("p", "first"), partial(driven.client.offsets, spec.source), always_active)
-    assert "lacks DESCRIBE on consumer group ratchet-p" in stored_start(driven.ledger)
+def test_latest_is_refused_without_access_to_the_group(driven, backup, make_topic, monkeypatch):
+    topic = make_topic()
+    spec = single(topic, "latest")
+    start(driven, spec)
+    send(driven.properties, topic, 2)
+    with monkeypatch.context() as patch, pytest.raises(NotGranted, match="group ratchet-p, .* Grant READ"):
+        fail_group_lookups(patch, GroupAuthorizationFailedError())
+        plan(backup, spec)
+    assert plan(backup, spec) == [(topic, 0, 0), (topic, 0, 1)]
 
 
 def test_join_at_earliest_needs_no_lookup(driven, make_topic, monkeypatch):
@@ -176,7 +172,6 @@ def test_latest_needs_no_group_coordinator(tmp_path, ledger_url, monkeypatch):
         client.admin.create_topics({"t": {"num_partitions": 1, "replication_factor": 1}}, wait_for_metadata=True)
         send(stack.kafka, "t", 2)
         monkeypatch.setattr("ratchet.source.client.TAKEOVER_SECONDS", 1)
-        skipped = begin(ledger, spec, Run("p", "first"), partial(client.offsets, spec.source), always_active)
-        assert all("has no consumer groups" in each for each in (skipped.message, stored_start(ledger)))
+        begin(ledger, spec, Run("p", "first"), partial(client.offsets, spec.source), always_active)
         send(stack.kafka, "t", 1)
         assert plan(Driven(ledger, client, stack.kafka), spec) == [("t", 0, 2)]

@@ -277,14 +277,14 @@ class Kafka(MetadataClient):
         return GroupOffsets(name, bool(states - {"Empty", "Dead"}), committed, pending)
 
     def _group_metadata(self, name: str) -> tuple[dict[Place, str], str]:
-        """Return the metadata of a group's offsets, or why there is none. Runs must work without consumer groups."""
+        """Return the metadata of a group's offsets, or why access is denied. Runs must work without consumer groups."""
         try:
             fetched = self._with_retries(lambda: self._open().list_group_offsets({name: None})[name])
         except NotGranted:
             return {}, f"the Kafka user lacks DESCRIBE on consumer group {name}"
         except BrokerUnreachable as error:
             if self._with_retries(lambda: has_no_groups(self._open())):
-                return {}, "the Kafka cluster has no consumer groups"
+                return {}, ""
             raise BrokerUnreachable(
                 f"Consumer group {name} at {self.servers} could not be read ({error.__cause__}), so nothing was "
                 'planned: it may have the offsets at which "latest" started before the ledger was restored. Retry when '

@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, func, insert, literal, select, update
 
-from ratchet.errors import Fenced, SpecError
+from ratchet.errors import Fenced, NotGranted, SpecError
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import ranges, sources
 from ratchet.ledger.topics import Topics, of_line
@@ -41,14 +41,10 @@ class StartingOffsets:
     """The rule of each route's topic, including absent ones, unless one rule also covers routes added later."""
     saved_in: str = ""
     """The consumer group whose saved offsets replaced `"latest"`, if any."""
-    unchecked: str = ""
-    """Why `"latest"` was applied without looking for saved offsets, if it was."""
 
     @property
     def origin(self) -> str:
         """A suffix for messages that name the rule."""
-        if self.unchecked:
-            return f" without checking for a start from before a restore, because {self.unchecked}"
         return self.saved_in and f" as an earlier start saved it in consumer group {self.saved_in}"
 
     def rule_of(self, topic: str) -> str | None:
@@ -69,13 +65,12 @@ class StartingOffsets:
     def read(cls, topics: Topics, stored: Mapping[str, Any]) -> StartingOffsets:
         """Parse the form that the ledger stores."""
         starts, logs = _from_json(stored["starts"]), _from_json(stored["logs"])
-        origin = stored.get("saved_in", ""), stored.get("unchecked", "")
-        return cls(topics, stored["rule"], starts, logs, stored.get("routes", {}), *origin)
+        return cls(topics, stored["rule"], starts, logs, stored.get("routes", {}), stored.get("saved_in", ""))
 
     @property
     def stored(self) -> dict[str, Any]:
         """The form that the ledger and the history store."""
-        optional = {name: value for name in ("routes", "saved_in", "unchecked") if (value := getattr(self, name))}
+        optional = {name: value for name in ("routes", "saved_in") if (value := getattr(self, name))}
         return {"rule": self.rule, "starts": _to_json(self.starts), "logs": _to_json(self.logs), **optional}
 
 
@@ -89,7 +84,11 @@ def with_saved_starts(
 ) -> StartingOffsets:
     """Replace `"latest"` with the offsets that it gave before the ledger was restored."""
     if offsets.group_error and any(start.rule_of(start.topics.name(p)) == "latest" for p in start.starts):
-        return replace(start, unchecked=offsets.group_error)
+        raise NotGranted(
+            f'{spec.name}: {offsets.group_error}, so "latest" could skip records that were loaded before a restore of '
+            "the ledger; no transaction was started. Grant READ on that group, which also lets ratchet save the "
+            'starting offsets there, or replace "latest" in the spec.'
+        )
     saved = saved_starts.decode(conn, spec.name, offsets)
     if saved and not start.routes and spec.source.join == "earliest":
         # The other topics have appeared since the first run.
