@@ -229,9 +229,9 @@ def test_settings_of_a_role_that_lose_commits_or_hide_words(ledger, begun, role)
     name, limited = role
     migrate(ledger.url, [begun], pipeline_role=name)
     with ledger.begin() as conn:
-        conn.execute(text(f"alter role {name} set synchronous_commit = off"))
+        conn.execute(text(f"alter role {name} set synchronous_commit = local"))
     (found,) = seen(database.checks(limited))["setting"]
-    assert found.severity is Severity.FAULT and found.what.startswith("synchronous_commit is off: ")
+    assert found.severity is Severity.FAULT and found.what.startswith("synchronous_commit is local: ")
     # The embedded server has no other language.
     (found,) = settings_findings({"lc_messages": "de_DE.UTF-8"})
     assert found.severity is Severity.WARNING and found.what.startswith("lc_messages is de_DE.UTF-8: ")

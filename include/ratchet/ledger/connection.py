@@ -242,7 +242,14 @@ def bound(conn: Connection, idle_seconds: int, scope: str, lock_seconds: float =
         settings["transaction_timeout"] = "0"
     if scope == "session":
         settings["default_transaction_isolation"] = ISOLATION
-    _set(conn, scope, {**settings, "datestyle": "ISO"}, guard)
+    # Stronger settings, such as remote_apply, stay in effect.
+    durable = (
+        f"select set_config('synchronous_commit', 'on', {scope == 'local'}) "  # noqa: S608 (constants only)
+        "where current_setting('synchronous_commit') = 'off'"
+    )
+    # Only writers have an idle limit.
+    statements = [guard, durable if idle_seconds else ""]
+    _set(conn, scope, {**settings, "datestyle": "ISO"}, "; ".join(filter(None, statements)))
 
 
 def _set(conn: Connection, scope: str, settings: dict[str, str], guard: str = "") -> None:

@@ -27,7 +27,6 @@ _CLOCK = """
 _SETTINGS = {
     # What is not qualified is looked for there first: the ledger's clock.
     "search_path": "schedule, pg_catalog, public",
-    "synchronous_commit": "off",
     "jit": "off",
     "deadlock_timeout": "100ms",
 }

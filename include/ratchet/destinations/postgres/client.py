@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 
 import psycopg
@@ -166,8 +166,7 @@ class PostgresClient(Outside):
     def open_reader(self) -> Generator[tuple[Mark | None, Reader] | None]:
         from ratchet.destinations.postgres.reader import PostgresReader, begin_snapshot
 
-        with self._begin() as conn:
-            begin_snapshot(conn)
+        with self._begin(begin_snapshot) as conn:
             yield self._read_mark(conn), PostgresReader(conn, self._relation)
 
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
@@ -332,13 +331,16 @@ class PostgresClient(Outside):
         return f"{self._owner}: {self._address}"
 
     @contextmanager
-    def _begin(self) -> Iterator[Connection]:
+    def _begin(self, configure: Callable[[Connection], None] | None = None) -> Iterator[Connection]:
         """Open a transaction in the destination's database."""
         try:
             with self._engine.begin() as conn:
-                # A suspended process must not lock the marker indefinitely, and the role's timeouts must not apply to a
-                # delivery.
-                bound(conn, IDLE_SECONDS, "local")
+                if configure:
+                    configure(conn)
+                else:
+                    # A suspended process must not lock the marker indefinitely, and the role's timeouts must not apply
+                    # to a delivery.
+                    bound(conn, IDLE_SECONDS, "local")
                 conn.exec_driver_sql(UTF8)
                 yield conn
         except (DBAPIError, psycopg.Error) as error:
