@@ -14,7 +14,7 @@ from kafka import TopicPartition
 from ratchet import Accumulate, Append, ConsumerGroup, First, Json, Pipeline, Route, Topic
 from ratchet.commands.preview import preview
 from ratchet.commands.status import status
-from ratchet.errors import NotGranted, SpecError
+from ratchet.errors import NotGranted, NotMigrated, SpecError
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.doctor.topics import _begin
 from ratchet.operate.migrate import migrate
@@ -83,26 +83,30 @@ def test_takeover_has_no_gap_or_overlap(driven, make_topic, group, with_routes):
         assert plan(driven, spec) == [(topics[0], 0, 10)]
 
 
-def test_history_after_a_takeover_warns_of_double_counting(driven, make_topic, group):
+@pytest.mark.parametrize("remedy", ["first", "no begin"])
+def test_history_after_a_takeover_is_refused_if_it_may_count_twice(driven, make_topic, group, remedy):
     live, history = make_topic(), make_topic()
     send(driven.properties, live, 3)
+    send(driven.properties, history, 1)
     driven.client.mirror(group.name, {(live, 0): 1})
 
-    def spec(topics, *sinks):
-        return Pipeline(name="p", source=Topic(topics, value=VALUE, begin=group), sinks=sinks)
-
-    def warnings(spec):
-        return [each for each in migrate(driven.ledger.url, [spec]).advice if "crashed" in each]
+    def spec(topics, *sinks, begin=group):
+        return Pipeline(name="p", source=Topic(topics, value=VALUE, begin=begin), sinks=sinks)
 
     sinks = Append("t", columns="a bigint"), Accumulate("n", count="n"), Accumulate("peak", max="a bigint")
-    assert warnings(spec(live, *sinks)) == []
     plan(driven, spec(live, *sinks))
-    assert warnings(spec(live, *sinks)) == []
-    (warning,) = warnings(spec([live, history], *sinks))
-    assert f"if {history} holds its output, those count twice in 't', 'n'. " in warning
-    assert "count twice" in str(*_begin(driven.properties, driven.ledger, spec([live, history], *sinks)))
-    deduplicated = First("once", key="a bigint"), Accumulate("total", of="once", count="n")
-    assert warnings(spec([live, history], *deduplicated)) == []
+    both, problem = spec([live, history], *sinks), f"if {history} holds its output, those would count twice in 't', 'n'"
+    with pytest.raises(NotMigrated, match=problem):
+        migrate(driven.ledger.url, [both])
+    with pytest.raises(SpecError, match=problem):
+        driven.begin(both, "refused")
+    assert [each.severity for each in _begin(driven.properties, driven.ledger, both)] == ["fault"]
+    if remedy == "first":
+        corrected = spec([live, history], First("once", key="a bigint"), Accumulate("total", of="once", count="n"))
+    else:
+        corrected = spec([live, history], *sinks, begin="earliest")
+    assert plan(driven, corrected) == [(history, 0, 0)]
+    assert [each.severity for each in _begin(driven.properties, driven.ledger, corrected)] == ["ok"]
 
 
 def test_takeover_of_an_existing_table_warns_until_it_starts(driven, make_topic, group):

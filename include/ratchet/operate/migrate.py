@@ -20,6 +20,7 @@ from ratchet.ledger.database.replication import set_missing_identities
 from ratchet.ledger.history import record_migration
 from ratchet.ledger.migrations import FORMAT_1, HEAD, REVISIONS
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
+from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Relation, clause
 from ratchet.operate.delivery import undelivered_totals
 from ratchet.operate.locks import retry_on_lock
@@ -37,6 +38,7 @@ from ratchet.operate.upgrade.schema import upgrade_schema
 from ratchet.protocol import sink_gaps
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.protocol.offsets import sink_starts
+from ratchet.protocol.offsets.takeover import history_overlap
 from ratchet.sinks import catalog, tables
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
@@ -202,6 +204,8 @@ def _migrate(
             if spec.name in too_wide:
                 raise NotMigrated(too_wide[spec.name])
             pipeline_upgrade.check(conn, spec, servers)
+            if overlap := history_overlap(conn, spec, read_line(conn, spec.name)):
+                raise NotMigrated(". ".join(overlap))
             with conn.begin_nested():
                 # A conversion also creates tables, but copies the rows into them.
                 absent = {sink.name for sink in all_sinks_of(spec) if not catalog.kind_of(conn, *sink.table)}

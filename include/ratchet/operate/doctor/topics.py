@@ -20,6 +20,7 @@ from ratchet.operate.snapshot.lag import lags, topics_to_query
 from ratchet.protocol.offsets import route_rules, saved_starts, topics
 from ratchet.protocol.offsets.generations import lineages
 from ratchet.protocol.offsets.start import read_start
+from ratchet.protocol.offsets.takeover import history_overlap
 from ratchet.protocol.plan import check_readable, course_of
 from ratchet.protocol.planning import tombstones
 from ratchet.source.kafka import Kafka
@@ -117,12 +118,15 @@ def _begin(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator
         rule = read_start(conn, line).rule if line and not spec.routes else spec.source.rule
         ignored = route_rules.describe_ignored(conn, spec, line) if line else None
         overlapping = [warning("begin", *each) for each in overlaps(conn, spec)]
+        if overlap := history_overlap(conn, spec, line):
+            overlapping.append(fault("begin", *overlap))
     findings = [*_skipped_after_restore(kafka, ledger, spec, line), *_unusable_start(kafka, ledger, spec, line)]
     findings += moved_groups(kafka, ledger, spec, line) if line else ()
     findings += overlapping
     if ignored:
         findings.append(warning("begin", ignored, f"Restore the earlier value. {route_rules.RELOAD}."))
-    if rule != spec.source.rule:
+    # Removing a consumer group confirms that added topics do not overlap with its job's output.
+    if rule != spec.source.rule and not (rule.startswith("ConsumerGroup(") and spec.source.begin == "earliest"):
         message = f"begin={spec.source.rule} has no effect, because the pipeline started with begin={rule}"
         findings.append(warning("begin", message, "Restore that value. To start elsewhere, create a new pipeline."))
     yield from findings or [ok("begin", f"the pipeline {'started' if line else 'will start'} where its spec says")]

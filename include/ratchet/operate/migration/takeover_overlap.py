@@ -1,4 +1,4 @@
-"""Warns of sinks that count a record twice if the job that a pipeline replaces has written it too.
+"""Warns of an existing table that gets a record twice if the job that a pipeline replaces has written it too.
 
 A job that crashes has usually written records beyond its committed offsets. Its consumer group looks the same as after
 an orderly stop, so the overlap itself cannot be seen.
@@ -13,8 +13,6 @@ from sqlalchemy import Connection
 
 from ratchet.ledger.transactions import read_line
 from ratchet.protocol.offsets.groups import listed
-from ratchet.protocol.offsets.start import read_start
-from ratchet.sinks.accumulate import Accumulate
 from ratchet.sinks.append import Append
 from ratchet.spec.consumer_group import ConsumerGroup
 from ratchet.spec.pipeline import Pipeline
@@ -29,7 +27,7 @@ class Overlap(NamedTuple):
 
 
 def overlaps(conn: Connection, spec: Pipeline) -> Iterator[Overlap]:
-    """Yield a warning for each way in which the earlier job's output meets the pipeline's."""
+    """Yield a warning for each topic that has yet to start, and whose sinks have the earlier job's rows."""
     for branch in spec.branches:
         source, sinks = branch.source, branch.sinks
         if not isinstance(source.begin, ConsumerGroup):
@@ -42,17 +40,3 @@ def overlaps(conn: Connection, spec: Pipeline) -> Iterator[Overlap]:
                     f"{cause}, which the pipeline would append to the existing table of {listed(tables)} again",
                     "Restart that job and stop it normally before the first run, or load a new table.",
                 )
-        elif not spec.routes:
-            start = read_start(conn, line)
-            added = [name for name in source.names if name not in {line.topics.name(p) for p in start.starts}]
-            counting = [repr(sink.name) for sink in sinks if _counts_every_record(sink)]
-            if added and counting and start.rule == source.rule:
-                yield Overlap(
-                    f"{cause}; if {listed(added)} holds its output, those count twice in {listed(counting)}",
-                    "Leave the rows that the pipeline has loaded out of that topic, or load the records into a First "
-                    "with their id as its key and total that with Accumulate(of=…).",
-                )
-
-
-def _counts_every_record(sink: object) -> bool:
-    return isinstance(sink, Append) or (isinstance(sink, Accumulate) and sink.adds_up_records)

@@ -14,13 +14,14 @@ from typing import Any
 
 from sqlalchemy import Connection, func, insert, select, update
 
-from ratchet.errors import TopicChanged
+from ratchet.errors import SpecError, TopicChanged
 from ratchet.ledger import topic_rows
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import pipelines, ranges, topics
 from ratchet.ledger.topics import Topics, titled
 from ratchet.protocol.offsets.route_rules import own_starts
 from ratchet.protocol.offsets.start import StartingOffsets, read_start, reject_future, resolve_topic, with_saved_starts
+from ratchet.protocol.offsets.takeover import history_overlap
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.consumer_group import ConsumerGroup
 from ratchet.spec.pipeline import Pipeline
@@ -113,6 +114,8 @@ def join(conn: Connection, spec: Pipeline, line: Line, offsets: TopicOffsets) ->
     updated = as_joined(line, offsets)
     if updated == line:
         return line
+    if overlap := history_overlap(conn, spec, line):
+        raise SpecError(f"{spec.name}: {overlap[0]}; no transaction was started. {overlap[1]}")
     for number in sorted(added(line.topics, offsets.topics)):
         start = _start_of(conn, spec, line, offsets, number)
         topic_starts = dict(sorted(start.starts.items()))
