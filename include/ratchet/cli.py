@@ -68,7 +68,7 @@ from ratchet.commands.status import status
 from ratchet.commands.verify import verify
 from ratchet.commands.where import where
 from ratchet.dev.stack.cli import stack_app
-from ratchet.errors import RatchetError, SpecError
+from ratchet.errors import NotMigrated, RatchetError, SpecError
 from ratchet.ledger.work import name_of, utc
 from ratchet.logs import choose_form
 from ratchet.operate.reason import parse_reason
@@ -121,6 +121,7 @@ def migrate(
     faults += [f"{name}: {message.removesuffix('.')}" for name, messages in wrong.items() for message in messages]
     specs = [spec for spec in specs if spec.name not in wrong]
     refused: RatchetError | None = None
+    obstacles: list[str] = []
     # After an upgrade, neither version could run a pipeline whose spec this one cannot read.
     no_upgrade = f"Correct these specs first, or name the pipelines to migrate: {'; '.join(faults)}" if faults else None
     try:
@@ -139,8 +140,12 @@ def migrate(
             )
     except PartlyMigrated as error:
         done, refused = error.done, error
+        if len(done.refused) > 1:
+            obstacles = [f"{each.pipeline}: {each.why}" for each in done.refused]
+            refused = NotMigrated(f"The migration has {len(obstacles)} obstacles. {error.outcome}")
     done = replace(done, spec_warnings=tuple((spec.name, each) for spec in specs for each in pipeline_warnings(spec)))
     print_done(done, lines_of(done), as_json)
+    print_lines((Text.assemble((f"error {NotMigrated.code}:", "red"), f" {each}") for each in obstacles), err=True)
     # A spec that cannot be read holds up no other pipeline either.
     if faults:
         raise SpecError("; ".join([*faults, *([str(refused)] if refused else [])]))

@@ -43,6 +43,7 @@ from ratchet.sinks import catalog, tables
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import indexes, merge_rules
+from ratchet.sinks.schema.obstacles import collected, problems_of, refuse
 from ratchet.sinks.tables import Made
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline
@@ -55,7 +56,7 @@ BUILDING = _LOCK + 1
 
 @dataclass(frozen=True)
 class Refused:
-    """A pipeline of whose tables none was changed, and why."""
+    """A pipeline of whose tables none was changed, and one of the reasons."""
 
     pipeline: str
     why: str
@@ -92,9 +93,10 @@ class PartlyMigrated(NotMigrated):
 
     def __init__(self, done: Migrated):
         said = "; ".join(f"{refused.pipeline}: {clause(refused.why)}" for refused in done.refused)
-        which = "This pipeline was" if len(done.refused) == 1 else "These pipelines were"
-        rest = "would be" if done.dry_run else "was"
-        super().__init__(f"{said}. {which} not changed; everything else {rest} migrated.")
+        is_one = len({refused.pipeline for refused in done.refused}) == 1
+        which = "This pipeline was" if is_one else "These pipelines were"
+        self.outcome = f"{which} not changed; everything else {'would be' if done.dry_run else 'was'} migrated."
+        super().__init__(f"{said}. {self.outcome}")
         self.done = done
 
 
@@ -175,7 +177,7 @@ def _migrate(
     conn: Connection,
     specs: list[Pipeline],
     inspected: direct_schemas.Inspected,
-    too_wide: dict[str, str],
+    too_wide: dict[str, list[str]],
     servers: Callable[[Pipeline], Servers] | None,
     pipeline_role: str | None,
     reader_role: str | None,
@@ -201,16 +203,15 @@ def _migrate(
     advice: list[str] = []
     for spec in specs:
         try:
-            if spec.name in too_wide:
-                raise NotMigrated(too_wide[spec.name])
-            pipeline_upgrade.check(conn, spec, servers)
+            problems = [*too_wide.get(spec.name, ())]
+            with collected(problems):
+                pipeline_upgrade.check(conn, spec, servers)
             if overlap := history_overlap(conn, spec, read_line(conn, spec.name)):
-                raise NotMigrated(". ".join(overlap))
+                problems.append(". ".join(overlap))
             with conn.begin_nested():
                 # A conversion also creates tables, but copies the rows into them.
                 absent = {sink.name for sink in all_sinks_of(spec) if not catalog.kind_of(conn, *sink.table)}
-                changes = _bring(conn, spec, who, say)
-                direct_schemas.check(conn, spec, inspected)
+                changes = _bring(conn, spec, who, say, [*problems, *direct_schemas.problems(conn, spec, inspected)])
                 created = absent & {each.sink for each in changes if each.tables}
                 starts = sink_starts.register(conn, spec, created)
                 sink_gaps.track(conn, spec, created=created)
@@ -229,7 +230,7 @@ def _migrate(
             if isinstance(cause, psycopg.OperationalError) or getattr(error, "connection_invalidated", False):
                 # A lock that somebody else has, or a connection that is lost.
                 raise
-            refused.append(Refused(spec.name, str(cause).splitlines()[0]))
+            refused += [Refused(spec.name, problem) for problem in problems_of(cause)]
     if refused and before == FORMAT_1:
         reasons = "; ".join(f"{each.pipeline}: {each.why}" for each in refused)
         raise NotMigrated(f"{reasons}. Nothing was changed, and the ledger is still in format 1")
@@ -280,18 +281,30 @@ def has_ledger(conn: Connection) -> bool:
     return _revision(conn) is not None
 
 
-def _bring(conn: Connection, spec: Pipeline, who: str, say: Callable[[str], None]) -> list[Made]:
-    """Bring a pipeline's tables to its spec; its history has how those that were there have changed."""
+def _bring(conn: Connection, spec: Pipeline, who: str, say: Callable[[str], None], earlier: list[str]) -> list[Made]:
+    """Bring a pipeline's tables to its spec; its history has how those that were there have changed.
+
+    Raises NotMigrated with the `earlier` problems and those of every sink.
+    """
     sinks = [sink for _, sink in _declared([spec])]
     before, rules = _columns(conn, sinks), merge_rules.of_pipeline(conn, spec)
-    made = [
-        format1_sinks.convert(conn, spec.name, sink, say)
-        if format1_sinks.is_pending(conn, spec.name, sink)
-        else tables.create(conn, spec.name, sink, spec.collation)
-        for sink in sinks
-    ]
-    for sink, each in zip(sinks, made, strict=True):
-        source_scales.check(conn, spec.source_of(each.sink), sink, each)
+    made, problems = list[Made](), list[str]()
+    for sink in sinks:
+        with collected(problems):
+            if format1_sinks.is_pending(conn, spec.name, sink):
+                # These tables cannot be compared with the spec before they are converted.
+                if earlier or problems:
+                    continue
+                with conn.begin_nested():
+                    made.append(format1_sinks.convert(conn, spec.name, sink, say))
+            elif earlier or problems:
+                # The migration will be rolled back, so no table is locked or rewritten for it.
+                made.append(tables.differences(conn, spec.name, sink))
+            else:
+                with conn.begin_nested():
+                    made.append(tables.create(conn, spec.name, sink, spec.collation))
+            source_scales.check(conn, spec.source_of(sink.name), sink, made[-1])
+    refuse([*earlier, *problems])
     made = migrate_totals(conn, spec, rules, made, who)
     after = _columns(conn, sinks)
     changed = {of: {"before": held, "after": after[of]} for of, held in before.items() if after.get(of) != held}

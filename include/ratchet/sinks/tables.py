@@ -33,6 +33,7 @@ from ratchet.sinks.schema import (
 )
 from ratchet.sinks.schema.collations import Collation
 from ratchet.sinks.schema.names import create_table, is_blocked, vacate
+from ratchet.sinks.schema.obstacles import collected, refuse
 from ratchet.sinks.schema.renames import Rename
 from ratchet.sinks.schema.validation import unknown_destinations
 from ratchet.sinks.schema.widening import Widened
@@ -192,6 +193,8 @@ def _look(conn: Connection, pipeline: str, sink: Sink) -> _Due:
     widened = widening.find(conn, sink, held, fresh)
     before = widening.translated(before, widened, fresh)
     merge_rules.check(conn, sink, existing, before, fresh)
+    problems = merge_rules.removal_problems(conn, sink, existing, before, fresh)
+    of_columns: list[str] = []
     columns: list[tuple[str, str]] = []
     nullable: list[tuple[str, str]] = []
     lacking: list[tuple[str, str]] = []
@@ -203,8 +206,11 @@ def _look(conn: Connection, pipeline: str, sink: Sink) -> _Due:
         name = ".".join(catalog.relation_of(table))
         now = {new: old for of, old, new in renamed if of == name}
         found = {renames.current_name(n, [(o, w) for w, o in now.items()]): column for n, column in held[table].items()}
+        of_table: list[str] = []
         if not sink.brings_table:
-            added = _lacks(conn, sink, table, found)
+            added = _lacks(conn, table, found)
+            if required := [column for column, each in added.items() if not each.nullable]:
+                of_table += _required_problems(conn, sink, table, required)
             allowed = _may_be_null(table, found)
             found |= added | {n: replace(found[n], nullable=True) for n in allowed}
             columns += [(name, column) for column in added]
@@ -212,8 +218,11 @@ def _look(conn: Connection, pipeline: str, sink: Sink) -> _Due:
             lacking += [(name, index) for index in indexes.missing(conn, table, was_index)]
         for column in (each.column for each in widened if each.table == name):
             found[column] = replace(found[column], type=catalog.type_of(conn, table.c[column].type))
-        compatibility.check(conn, sink, table, unique, found, now)
-    widening.check(conn, pipeline, sink, widened)
+        with collected(of_table):
+            compatibility.check(conn, sink, table, unique, found, now)
+        # A delta table repeats the problems of the sink's table.
+        of_columns = of_columns or of_table
+    refuse([*problems, *of_columns, *widening.problems(conn, pipeline, sink, widened)])
     shown = list(catalog.columns(conn, sink.table)) if sink.is_view else []
     view = sink.shown if sink.is_view and sink.tables and not shown else None
     made = tuple(".".join(catalog.relation_of(table)) for table in sink.tables if table not in existing)
@@ -352,17 +361,20 @@ def _check_kinds(conn: Connection, sink: Sink, kinds: dict[Table, str | None]) -
             )
 
 
-def _lacks(conn: Connection, sink: Sink, table: Table, found: Mapping[str, CatalogColumn]) -> dict[str, CatalogColumn]:
+def _required_problems(conn: Connection, sink: Sink, table: Table, added: Sequence[str]) -> list[str]:
+    return [
+        f"sink {sink.name!r}: cannot add the NOT NULL column {name} because {table.schema}.{table.name} has rows. "
+        "Declare it without not null."
+        for name in (added if catalog.has_rows(conn, catalog.relation_of(table)) else ())
+    ]
+
+
+def _lacks(conn: Connection, table: Table, found: Mapping[str, CatalogColumn]) -> dict[str, CatalogColumn]:
     """The columns that a table lacks, as they are to be."""
     added: dict[str, CatalogColumn] = {}
     for column in table.columns:
         if column.name in found:
             continue
-        if not column.nullable and catalog.has_rows(conn, catalog.relation_of(table)):
-            raise NotMigrated(
-                f"sink {sink.name!r}: cannot add the NOT NULL column {column.name} because {table.schema}.{table.name} "
-                "has rows. Declare it without not null."
-            )
         kind = catalog.type_of(conn, column.type)
         added[column.name] = CatalogColumn(
             kind, bool(column.nullable), is_key=False, has_default=False, is_filled=False

@@ -65,6 +65,22 @@ from pg_class v where v.relkind = 'v' and pg_has_role(v.relowner, 'usage')
     group by r.ev_class having bool_or(a.attname = any({1}::name[])) is not true)
 """
 """For each dependent view that uses none of the columns: statements that detach it from the sink, and restore it."""
+_BLOCKING = """
+select pg_describe_object(d.classid, d.objid, 0)
+from pg_class c join pg_namespace n on n.oid = c.relnamespace
+join pg_depend d on d.refclassid = 'pg_class'::regclass and d.refobjid = c.oid and d.deptype in ('a', 'n')
+left join pg_attribute a on a.attrelid = c.oid and a.attnum = d.refobjsubid
+left join pg_rewrite r on d.classid = 'pg_rewrite'::regclass and r.oid = d.objid
+left join pg_class v on v.oid = r.ev_class
+where n.nspname = %s and c.relname = %s and v.oid is distinct from c.oid
+    and (a.attname = any(%s::name[]) or v.relkind is distinct from 'v')
+"""
+"""The dependent objects that no role could keep: all but the plain views that use none of the columns."""
+
+
+def blocking(conn: Connection, sink: Sink, changed: Sequence[str]) -> list[str]:
+    """Describe the objects that must be dropped before `recreating`. This does not block the view's readers."""
+    return [name for (name,) in catalog.driver(conn).execute(_BLOCKING, (*sink.table, list(changed)))]
 
 
 def create(conn: Connection, pipeline: str, sink: Sink, existing: list[str]) -> None:

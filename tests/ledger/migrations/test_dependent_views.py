@@ -28,7 +28,7 @@ def test_widening_keeps_views_of_other_columns(postgres):
         box.commit([{"town": "Bonn", "amount": 1}, {"town": "Ulm", "amount": 1000}])
         box.query(VIEWS)
         before = box.query(CATALOG)
-        with pytest.raises(NotMigrated, match=r"because view amounts depends on view rows\. Drop"):
+        with pytest.raises(NotMigrated, match=r"because view amounts depends on it\. Drop"):
             box.deploy(declare("decimal(8,2)"))
         box.query("drop view amounts")
         box.deploy(declare("decimal(8,2)"))

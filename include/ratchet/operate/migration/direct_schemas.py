@@ -6,7 +6,7 @@ with those that the ledger has recorded for the sink's commits.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import cast
 
@@ -14,7 +14,7 @@ from sqlalchemy import Connection, func, select
 
 from ratchet.destinations.direct import Publisher
 from ratchet.destinations.port import Destination, Owner, Reach
-from ratchet.errors import DestinationRefused, NotMigrated, RatchetError, SettingsError
+from ratchet.errors import DestinationRefused, RatchetError, SettingsError
 from ratchet.ledger.schema import transactions
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.sinks.lookup import sinks_of
@@ -40,13 +40,13 @@ def inspect(specs: Iterable[Pipeline], opener: Callable[[Pipeline], Open] | None
     return objections
 
 
-def check(conn: Connection, spec: Pipeline, inspected: Inspected) -> None:
-    """Raise NotMigrated if a direct sink's columns do not fit its table."""
+def problems(conn: Connection, spec: Pipeline, inspected: Inspected) -> Iterator[str]:
+    """Yield the reasons why the columns of direct sinks do not fit their tables."""
     for sink in _lake_sinks(spec):
         if (spec.name, sink.name) not in inspected:
-            _check_committed_columns(conn, spec.name, sink)
+            yield from _committed_problems(conn, spec.name, sink)
         elif objection := inspected[spec.name, sink.name]:
-            raise NotMigrated(objection.removeprefix(f"{spec.name}: "))
+            yield objection.removeprefix(f"{spec.name}: ")
 
 
 def _lake_sinks(spec: Pipeline) -> list[Sink]:
@@ -68,7 +68,7 @@ def _objection(publisher: Publisher) -> str | None:
     return None
 
 
-def _check_committed_columns(conn: Connection, pipeline: str, sink: Sink) -> None:
+def _committed_problems(conn: Connection, pipeline: str, sink: Sink) -> Iterator[str]:
     c = transactions.c
     columns = c.applied[sink.name]["columns"].label("columns")
     query = select(columns).where(c.pipeline == pipeline, c.applied.has_key(sink.name)).group_by("columns")
@@ -78,7 +78,7 @@ def _check_committed_columns(conn: Connection, pipeline: str, sink: Sink) -> Non
     for column in sink.declared:
         old = committed.get(column.name.casefold(), column)
         if (old.name, as_stored(old.type)) != (column.name, as_stored(column.type)):
-            raise NotMigrated(
+            yield (
                 f"sink {sink.name!r}: column {old.name} {old.type} of {sink.destinations[0].address} cannot become "
                 f"{column.name} {column.type}. Declare a column with a new name. If you have changed the table, "
                 "run `ratchet migrate` where it can read that table."

@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from ratchet.destinations.sql_table.client import SqlTableClient
 
 
-def inspect(specs: Iterable[Pipeline], opener: Callable[[Pipeline], Open] | None) -> dict[str, str]:
+def inspect(specs: Iterable[Pipeline], opener: Callable[[Pipeline], Open] | None) -> dict[str, list[str]]:
     """Return the objections by pipeline. This contacts other systems, so the caller must hold no locks."""
-    return {spec.name: problem for spec in specs if opener for problem in _problems(spec, opener(spec))}
+    return {spec.name: list(_problems(spec, opener(spec))) for spec in specs if opener}
 
 
 def _problems(spec: Pipeline, opens: Open) -> Iterator[str]:

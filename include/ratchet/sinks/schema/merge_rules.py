@@ -189,7 +189,7 @@ def _check_same(
     """Raise NotMigrated if the merge rules changed. `old_names` maps columns to the names they may still have.
 
     A change that affects no row is allowed, so that a migration can be reverted: making a key column without nulls NOT
-    NULL, or removing a column without values.
+    NULL.
     """
     relations = [catalog.relation_of(table) for table in existing]
     if isinstance(stored.get("key"), list):
@@ -202,12 +202,21 @@ def _check_same(
             f"{where}: {difference}, and the old definition has already discarded rows that the new one would keep. "
             "Restore the old definition, or give the sink a new table and fill it with `ratchet replay`."
         )
-    for name in _removed_columns(stored, sink.meaning):
-        if catalog.has_values(conn, relations, name):
-            raise NotMigrated(
-                f"{where}: {_removed_column_message(name)}. Restore the column (the transform may return null for it), "
-                "declare its new name in renamed, or give the sink a new table and fill it with `ratchet replay`."
-            )
+
+
+def removal_problems(
+    conn: Connection, sink: Sink, existing: list[Table], before: dict[str, Any] | None, new_renames: Sequence[Rename]
+) -> list[str]:
+    """Describe each column that the spec removes although it has values."""
+    relations = [catalog.relation_of(table) for table in existing]
+    removed = _removed_columns(renames.translated(before, new_renames), sink.meaning) if before and existing else ()
+    return [
+        f"sink {sink.name!r}: {'.'.join(sink.table)}: {_removed_column_message(name)}. Restore the column (the "
+        "transform may return null for it), declare its new name in renamed, or give the sink a new table and fill it "
+        "with `ratchet replay`."
+        for name in removed
+        if catalog.has_values(conn, relations, name)
+    ]
 
 
 def _without_nulls(

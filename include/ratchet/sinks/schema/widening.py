@@ -6,7 +6,7 @@ No stored hash changes, because `verify` converts a value back to the type with 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from typing import Any, LiteralString, cast
@@ -22,6 +22,7 @@ from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import renames
 from ratchet.spec.columns import Column
+from ratchet.spec.destination import DeclaredDestination
 from ratchet.spec.quoting import command_for
 from ratchet.spec.types import BIGINT, DOUBLE, FLOAT, INT, SMALLINT, WIDER, Array, Decimal, Integer, Type
 
@@ -34,6 +35,17 @@ _NAMED: dict[str, Type] = {
 _ARRAY = re.compile(r"ARRAY<([^<]+)>|(.+)\[\]")
 _DECIMAL = re.compile(r"(?:NUMERIC|DECIMAL)\((\d+),(\d+)\)")
 _MAX_PRECISION = 38
+_DEPENDENTS = """
+select pg_describe_object(d.classid, d.objid, 0)
+from pg_class c join pg_namespace n on n.oid = c.relnamespace join pg_attribute a on a.attrelid = c.oid
+join pg_depend d on d.refclassid = 'pg_class'::regclass and d.refobjid = c.oid and d.refobjsubid = a.attnum
+where n.nspname = %s and c.relname = %s and a.attname = any(%s::name[])
+    and d.classid::regclass::text in ('pg_rewrite', 'pg_policy', 'pg_trigger', 'pg_proc', 'pg_publication_rel')
+    and not exists (
+        select from pg_rewrite r join pg_class v on v.oid = r.ev_class join pg_namespace s on s.oid = v.relnamespace
+        where d.classid = 'pg_rewrite'::regclass and r.oid = d.objid and s.nspname = %s and v.relname = %s)
+"""
+"""The objects for which PostgreSQL refuses to alter a column's type, except the sink's own view."""
 _NEW_TABLE = "give the sink a new table and fill it with `ratchet replay`"
 
 
@@ -98,36 +110,69 @@ def find(
     return tuple(changes)
 
 
-def check(conn: Connection, pipeline: str, sink: Sink, changes: Sequence[Widened]) -> None:
-    """Raise NotMigrated if the sink's key or destinations rule out the changes."""
+def problems(conn: Connection, pipeline: str, sink: Sink, changes: Sequence[Widened]) -> Iterator[str]:
+    """Yield each key column, destination and dependent object that rules out the changes."""
     if not changes:
         return
     for change in changes:
         if change.column in sink.key_names and changes_scale(change):
-            raise NotMigrated(
+            yield (
                 f"{_problem(sink, [change])}, because a key with another scale is another key in Kafka and other "
                 f"systems. Keep the scale, or {_NEW_TABLE}."
             )
         if change.before == str(FLOAT) and change.column in (*sink.key_names, sink.meaning.get("order")):
-            raise NotMigrated(
+            yield (
                 f"{_problem(sink, [change])}, because rows are compared by it, and a stored float such as 0.1 differs "
                 f"from the same number as a double. Keep the type, or {_NEW_TABLE}."
             )
-    declared = {destination.address for destination in sink.destinations}
+    declared = {destination.address: destination for destination in sink.destinations}
     for each in (each for each in steps.destinations_of(conn, pipeline) if each.sink == sink.name):
         if each.skips and each.destination in declared:
-            raise NotMigrated(
+            yield (
                 f"{_problem(sink, changes)}, because the rows that {each.destination} has skipped are identified by "
                 "their stored form. Cancel the skips with "
                 f"`{command_for('attach', pipeline, each.destination, '--anew', '--with-skipped')}` under the "
                 f"previous spec, or {_NEW_TABLE}."
             )
         if each.is_attached:
-            raise NotMigrated(
-                f"{_problem(sink, changes)} while {each.destination} expects the old type. Run "
-                f"`{command_for('detach', pipeline, each.destination)}` and migrate again. Then change the type in "
-                "the destination and attach it, or rebuild it with `ratchet attach --anew`."
-            )
+            remedy = retyping_steps(pipeline, each.destination, declared.get(each.destination))
+            yield f"{_problem(sink, changes)} while {each.destination} expects the old type. {remedy}"
+    if dependents := _dependents(conn, sink, [change.column for change in changes]):
+        verb = "depends" if len(dependents) == 1 else "depend"
+        yield (
+            f"{_problem(sink, changes)}, because {', '.join(dependents)} {verb} on it. Drop the dependent objects, "
+            "migrate, and create them again."
+        )
+
+
+def retyping_steps(pipeline: str, address: str, destination: DeclaredDestination | None) -> str:
+    """Return the steps that give a column of an attached destination another type."""
+    detach = f"Run `{command_for('detach', pipeline, address)}` and migrate again."
+    attach, rebuild = (f"`{command_for('attach', pipeline, address, *flags)}`" for flags in ((), ("--anew",)))
+    move = (
+        f"move the table away and run {rebuild}. The moved table keeps its rows and history, which erasures no longer "
+        "reach, so delete it once the new one is complete"
+    )
+    match getattr(destination, "kind", None):
+        case None:
+            return detach
+        case "files":
+            return f"{detach} Then run {rebuild}."
+        case "delta_lake":
+            return f"{detach} Then {move}."
+        case "iceberg":
+            return f"{detach} Then change the type in Iceberg, if it allows that, and run {attach}. Otherwise {move}."
+        case _:
+            return f"{detach} Then change the type in the destination, or in its consumers, and run {attach}."
+
+
+def _dependents(conn: Connection, sink: Sink, columns: Sequence[str]) -> list[str]:
+    """Return the user's views, policies, triggers, publications and functions that prevent changing the columns."""
+    objects = views.blocking(conn, sink, columns) if sink.is_view else []
+    for table in sink.tables:
+        parameters = *catalog.relation_of(table), list(columns), *sink.table
+        objects += [name for (name,) in catalog.driver(conn).execute(_DEPENDENTS, parameters)]
+    return sorted({name.removeprefix("rule _RETURN on ") for name in objects})
 
 
 def translated(
