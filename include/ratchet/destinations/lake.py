@@ -47,6 +47,10 @@ class LakeClient(Outside, ABC):
     """A client whose table accumulates files or snapshots."""
 
     @abstractmethod
+    def check_columns(self) -> None:
+        """Raise DestinationRefused if the existing table cannot take the sink's columns. Nothing is changed."""
+
+    @abstractmethod
     def optimize(self, pending: timedelta, *, dry_run: bool = False) -> UpkeepCounts:
         """Do the table's upkeep without changing its rows or marker. Any other writer may run at the same time.
 

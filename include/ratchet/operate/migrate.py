@@ -24,7 +24,7 @@ from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Relation, clause
 from ratchet.operate.delivery import undelivered_totals
 from ratchet.operate.locks import retry_on_lock
-from ratchet.operate.migration import direct_schemas, source_scales, table_widths, takeover_overlap
+from ratchet.operate.migration import lake_schemas, source_scales, table_widths, takeover_overlap
 from ratchet.operate.migration.remembered_roles import RememberedRoles
 from ratchet.operate.migration.totals import migrate_totals
 from ratchet.operate.migration.vacuum import disable_truncation
@@ -149,7 +149,7 @@ def migrate(
             with ledger.unchecked().snapshot() as conn:
                 if _revision(conn) in (FORMAT_1, *REVISIONS[:-1]):
                     raise NotMigrated(f"The ledger needs a schema upgrade, and nothing was changed. {no_upgrade}")
-        inspected = direct_schemas.inspect(specs, opener)
+        inspected = lake_schemas.inspect(specs, opener)
         change = partial(
             _migrate,
             specs=specs,
@@ -176,7 +176,7 @@ def migrate(
 def _migrate(
     conn: Connection,
     specs: list[Pipeline],
-    inspected: direct_schemas.Inspected,
+    inspected: lake_schemas.Inspected,
     too_wide: dict[str, list[str]],
     servers: Callable[[Pipeline], Servers] | None,
     pipeline_role: str | None,
@@ -211,7 +211,7 @@ def _migrate(
             with conn.begin_nested():
                 # A conversion also creates tables, but copies the rows into them.
                 absent = {sink.name for sink in all_sinks_of(spec) if not catalog.kind_of(conn, *sink.table)}
-                changes = _bring(conn, spec, who, say, [*problems, *direct_schemas.problems(conn, spec, inspected)])
+                changes = _bring(conn, spec, who, say, [*problems, *lake_schemas.problems(conn, spec, inspected)])
                 created = absent & {each.sink for each in changes if each.tables}
                 starts = sink_starts.register(conn, spec, created)
                 sink_gaps.track(conn, spec, created=created)

@@ -337,6 +337,10 @@ class DeltaLakeClient(LakeClient):
     def _volume(self) -> Directory | Bucket:
         return volume_at(self._config.name, self._store)
 
+    def check_columns(self) -> None:
+        with self._translating_errors():
+            self._check_columns(self._existing_table(), self._owner.columns)
+
     def _existing_table(self) -> DeltaTable:
         table = self._table()
         if table is None:

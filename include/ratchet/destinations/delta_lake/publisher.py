@@ -58,10 +58,6 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
             )
         return DeltaStaging(self._owner, self._config.address, self._volume, written)
 
-    def check_columns(self) -> None:
-        with self._translating_errors():
-            self._check_columns(self._existing_table(), self._owner.columns)
-
     def check(self, staged: Staged) -> None:
         with self._translating_errors():
             self._checked_files(self._existing_table(), staged)

@@ -189,6 +189,10 @@ class IcebergClient(LakeClient):
             )
         return table
 
+    def check_columns(self) -> None:
+        with self._translating_errors():
+            self._check_columns(SingleAttempt(self._existing_table()), self._owner.columns)
+
     def _existing_table(self) -> Table:
         table = self._table()
         if table is None:

@@ -45,10 +45,6 @@ class IcebergPublisher(IcebergClient, Publisher):
             layout = _layout(table.metadata).restricted(nullable)
             return IcebergStaging(self._owner, self._config.address, _files_of(table), layout, metadata)
 
-    def check_columns(self) -> None:
-        with self._translating_errors():
-            self._check_columns(SingleAttempt(self._existing_table()), self._owner.columns)
-
     def check(self, staged: Staged) -> None:
         with self._translating_errors():
             table = self._existing_table()
