@@ -227,6 +227,8 @@ def _migrate(
         except (NotMigrated, psycopg.Error, SQLAlchemyError) as error:
             # Statements about names are the driver's own, and so is what they say.
             cause = getattr(error, "orig", None) or error
+            if isinstance(cause, psycopg.errors.TooManyColumns):
+                cause = f"{cause.diag.message_primary}, including removed ones. Put the new columns into another sink"
             if isinstance(cause, psycopg.OperationalError) or getattr(error, "connection_invalidated", False):
                 # A lock that somebody else has, or a connection that is lost.
                 raise

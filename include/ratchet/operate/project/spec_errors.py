@@ -1,4 +1,4 @@
-"""Refuses to deploy a spec that is known to give wrong results.
+"""Refuses to deploy a spec that is known to give wrong results, or that PostgreSQL cannot store.
 
 Such a spec can still be loaded, so that `status`, `erase` and the other commands work until it is corrected.
 """
@@ -14,11 +14,13 @@ from ratchet.formats.debezium import Debezium
 from ratchet.operate.project.date_errors import date_errors
 from ratchet.operate.project.expressions import inputs_of, statement_for
 from ratchet.operate.project.total_errors import changelog_errors, duplicate_errors, record_totals
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.upsert import Upsert
 from ratchet.spec.loading import read_specs
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic
 
+_MAX_COLUMNS = 1_600
 _FLATTENED_POSITIONS = ("__source_", "__lsn", "__pos", "__scn")
 
 
@@ -38,7 +40,7 @@ class SpecErrors:
             publishers = self._publishers if record_totals(branch) else ()
             messages += [*duplicate_errors(branch), *changelog_errors(branch, publishers)]
             messages += [*_order_errors(branch), *date_errors(branch)]
-        return list(dict.fromkeys(messages))
+        return list(dict.fromkeys([*messages, *_width_errors(spec)]))
 
     def check(self, spec: Pipeline) -> None:
         """Raise SpecError with all of a pipeline's errors, if it has any."""
@@ -50,6 +52,20 @@ class SpecErrors:
         """The pipelines that write to Kafka."""
         project = read_specs()[0].values() if self._project is None else self._project
         return [spec for spec in project if any(each.is_log for sink in spec.sinks for each in sink.destinations)]
+
+
+def _width_errors(spec: Pipeline) -> Iterator[str]:
+    # Building tables is slow, and a declared column gives at most four: a key, a sum, a minimum and a maximum.
+    if all(len(sink.needed) < _MAX_COLUMNS // 5 for sink in spec.sinks):
+        return
+    for sink in all_sinks_of(spec):
+        relations = (*sink.tables, sink.target) if sink.is_view and sink.tables else sink.tables
+        if (width := max((len(each.columns) for each in relations), default=0)) > _MAX_COLUMNS:
+            yield (
+                f"sink {sink.name!r} needs {width:,} columns, including ratchet's own, but PostgreSQL allows "
+                f"{_MAX_COLUMNS:,}. Move at least {width - _MAX_COLUMNS:,} of them into another sink, or into a struct "
+                "or json column."
+            )
 
 
 def _order_errors(spec: Pipeline) -> Iterator[str]:

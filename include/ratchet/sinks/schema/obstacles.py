@@ -22,7 +22,7 @@ def refuse(problems: Iterable[str]) -> None:
         raise Obstacles(distinct) if len(distinct) > 1 else NotMigrated(distinct[0])
 
 
-def problems_of(error: BaseException) -> list[str]:
+def problems_of(error: object) -> list[str]:
     return error.problems if isinstance(error, Obstacles) else str(error).splitlines()[:1]
 
 
