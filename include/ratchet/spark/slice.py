@@ -45,6 +45,7 @@ from ratchet.spark.execution.vote import vote_of
 from ratchet.spark.failure import explained
 from ratchet.spark.losses import report
 from ratchet.spark.losses.preview import tally_of
+from ratchet.spark.plan_dates import check_dates
 from ratchet.spark.query_plan import QueryPlan
 from ratchet.spark.reader import read
 from ratchet.spark.result import rows_of
@@ -187,8 +188,9 @@ def given(
         for name, rows in found.items():
             with sql_errors(spec, name):
                 tables[name] = rows.orderBy(*_PLACE).limit(most).toArrow()
-        warnings = QueryPlan.of(found.values()).warnings if kind_of(spec) is Kind.FRAMES else ()
-    return tables, warnings
+        plan = QueryPlan.of(found.values()) if kind_of(spec) is Kind.FRAMES else QueryPlan("", "")
+        check_dates(spec, plan.analyzed)
+    return tables, plan.warnings
 
 
 def _ranges(works: Sequence[SliceWork]) -> tuple[OffsetRange, ...]:

@@ -77,20 +77,25 @@ class UtcDates:
 
     def in_statement(self, statement: Statement) -> Iterator[UtcDate]:
         """Yield the UTC dates of a statement."""
-        for text in (*statement.generators, *statement.items, *filter(None, [statement.condition])):
-            yield from self.in_expression(text)
-            expression, names = _without_alias(tokens_of(text))
-            result = self.type_of(expression)
-            if names and isinstance(result, Struct) and expression[0].keyword.startswith("INLINE"):
-                self.types |= dict(zip(names, (member.type for member in result.members), strict=False))
-            elif names and text in statement.generators:
-                self.types[names[-1]] = result
-            elif names:
-                # A column takes precedence over an alias of the same name.
-                self.types.setdefault(names[-1], result)
+        for text in statement.generators:
+            yield from self.in_item(text, is_generator=True)
+        for text in filter(None, (*statement.items, statement.condition)):
+            yield from self.in_item(text)
 
-    def in_expression(self, text: str) -> Iterator[UtcDate]:
-        """Yield the UTC dates of an expression."""
+    def in_item(self, text: str, *, is_generator: bool = False) -> Iterator[UtcDate]:
+        """Yield the UTC dates of an expression, and remember the type of its alias."""
+        yield from self._in_expression(text)
+        expression, names = _without_alias(tokens_of(text))
+        result = self.type_of(expression)
+        if names and isinstance(result, Struct) and expression[0].keyword.startswith("INLINE"):
+            self.types |= dict(zip(names, (member.type for member in result.members), strict=False))
+        elif names and is_generator:
+            self.types[names[-1]] = result
+        elif names:
+            # A column takes precedence over an alias of the same name.
+            self.types.setdefault(names[-1], result)
+
+    def _in_expression(self, text: str) -> Iterator[UtcDate]:
         if is_aligned(self._zone, _DAY):
             return
         tokens = tokens_of(text)

@@ -17,6 +17,8 @@ from ratchet.spark.execution.decode import good_fields
 from ratchet.spark.execution.record_path import RecordPath
 from ratchet.spark.execution.statements import sql_errors
 from ratchet.spark.failure import explained
+from ratchet.spark.plan_dates import check_dates, needs_check
+from ratchet.spark.query_plan import QueryPlan
 from ratchet.spark.result import letters_of, rows_of
 from ratchet.spark.shipping.sender import sending_in_test
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -35,6 +37,8 @@ def transformed(path: RecordPath, session: SparkSession | None, records: pa.Tabl
         result = frame_lane.apply_transform(spec, path.txn_time, good)
         given = {**result, DEAD_LETTERS: letters_of(spec, result[DEAD_LETTERS])} if DEAD_LETTERS in result else result
         rows = {name: rows_of(spec, sink_of(spec, name), frame) for name, frame in given.items()}
+        if needs_check(spec):
+            check_dates(spec, QueryPlan.of(rows.values()).analyzed)
         return {name: _taken(spec, name, frame) for name, frame in rows.items()}
 
 

@@ -22,6 +22,7 @@ from ratchet.spark.execution.screening import reject
 from ratchet.spark.execution.statements import is_statement_error, needs_numbering, run_statements, sql_errors
 from ratchet.spark.execution.tally import Tally
 from ratchet.spark.failure import is_sparks
+from ratchet.spark.plan_dates import check_dates
 from ratchet.spark.query_plan import QueryPlan
 from ratchet.spark.result import letters_of, rows_of
 from ratchet.spark.writing import CheckFailed, Writing, write
@@ -61,6 +62,7 @@ def run(
             # SQL was validated with the spec.
             is_sql = isinstance(spec.transform, Sql)
             plan = QueryPlan.of(rows.values()) if is_tuned or not is_sql else QueryPlan("", "")
+            check_dates(spec, plan.analyzed)
         # Step 2
         with step("decode"):
             tally, undecodable = cache.fill(omit_record=is_tuned and not plan.may_evaluate(RECORD_GUARD))
