@@ -98,6 +98,10 @@ def migrate(
     reader_role: Annotated[
         str | None, typer.Option(help="Grant this role read access to the sinks and the ledger.")
     ] = None,
+    accept_partial: Annotated[
+        bool,
+        typer.Option("--accept-partial", help="Add aggregates that omit earlier transactions until a replay."),
+    ] = False,
     dry_run: Annotated[bool, DRY_RUN] = False,
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
@@ -136,6 +140,7 @@ def migrate(
                 dry_run=dry_run,
                 no_upgrade=no_upgrade,
                 opener=opener,
+                accept_partial=accept_partial,
                 servers=lambda spec: Servers(kafka_properties(), format_endpoints(spec)),
             )
     except PartlyMigrated as error:

@@ -24,7 +24,7 @@ from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Relation, clause
 from ratchet.operate.delivery import undelivered_totals
 from ratchet.operate.locks import retry_on_lock
-from ratchet.operate.migration import lake_schemas, source_scales, table_widths, takeover_overlap
+from ratchet.operate.migration import added_aggregates, lake_schemas, source_scales, table_widths, takeover_overlap
 from ratchet.operate.migration.remembered_roles import RememberedRoles
 from ratchet.operate.migration.totals import migrate_totals
 from ratchet.operate.migration.vacuum import disable_truncation
@@ -127,6 +127,7 @@ def migrate(
     no_upgrade: str | None = None,
     opener: Callable[[Pipeline], Open] | None = None,
     servers: Callable[[Pipeline], Servers] | None = None,
+    accept_partial: bool = True,
 ) -> Migrated:
     """Upgrade the ledger, create what the specs declare, and grant each role its rights.
 
@@ -142,6 +143,7 @@ def migrate(
     With `no_upgrade`, a ledger that needs an upgrade is left alone, and NotMigrated gives this text as the remedy.
     `opener` gives access to the tables of direct sinks and to MariaDB, where columns are checked too.
     `servers` gives access to Kafka and the schema registries, which the upgrade of some pipelines needs.
+    Without `accept_partial`, an Accumulate that has rows cannot gain an aggregate.
     """
     specs = list(specs)
     with Ledger(ledger_url, name="ratchet migrate", waits=False) as ledger:
@@ -156,6 +158,7 @@ def migrate(
             inspected=inspected,
             too_wide=table_widths.inspect(specs, opener),
             servers=servers,
+            accept_partial=accept_partial,
             pipeline_role=pipeline_role,
             reader_role=reader_role,
             who=who,
@@ -179,6 +182,7 @@ def _migrate(
     inspected: lake_schemas.Inspected,
     too_wide: dict[str, list[str]],
     servers: Callable[[Pipeline], Servers] | None,
+    accept_partial: bool,
     pipeline_role: str | None,
     reader_role: str | None,
     who: str,
@@ -204,6 +208,7 @@ def _migrate(
     for spec in specs:
         try:
             problems = [*too_wide.get(spec.name, ())]
+            problems += () if accept_partial else added_aggregates.problems(conn, spec)
             with collected(problems):
                 pipeline_upgrade.check(conn, spec, servers)
             if overlap := history_overlap(conn, spec, read_line(conn, spec.name)):

@@ -104,7 +104,7 @@ class CampaignLine(Line):
         elsewhere = self._deployed / "checkout"
         elsewhere.mkdir(exist_ok=True)
         deploy(elsewhere, self.name, self._wanted)
-        self.command("migrate", self.name, seconds=MIGRATE_SECONDS, env={DIRECTORY: str(elsewhere)})
+        self.command("migrate", self.name, "--accept-partial", seconds=MIGRATE_SECONDS, env={DIRECTORY: str(elsewhere)})
         self._migrated = self._wanted
         self._publish()
         return f"version {self._wanted}"
