@@ -70,7 +70,6 @@ nav:
       - guides/direct-writes.md
       - guides/participants.md
       - guides/bad-rows.md
-      - guides/drift.md
       - guides/schema-changes.md
       - guides/querying.md
       - guides/incremental.md
@@ -89,7 +88,6 @@ nav:
       - operations/preview.md
       - operations/changes.md
       - operations/kept-records.md
-      - operations/gaps.md
       - operations/erasure.md
       - operations/retention.md
       - operations/repair-delta.md

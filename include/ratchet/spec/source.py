@@ -182,7 +182,7 @@ class Topic(Declaration, frozen=True):
     """The fields of the Kafka key that are not needed to identify a row, such as `["shard"]` or `["meta.trace"]`. Where
     [the whole key must be declared](../guides/formats.md#kafka-keys), other undeclared fields make a dead letter."""
     ignored_fields: _FieldNames = ()
-    """The fields of the value that are not reported as [schema drift](../guides/drift.md),
+    """The fields of the value that are not reported as [schema drift](../guides/schema-changes.md),
     such as `["trace_id", "meta.*"]`. `*` matches any text."""
 
     @field_validator("name", mode="before")

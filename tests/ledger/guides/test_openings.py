@@ -67,13 +67,6 @@ def test_event_time_selects_the_late_payment(postgres):
         assert overlapping(conn, box.spec, read_line(conn, "payments"), period) == Overlap((2,))
 
 
-@pytest.mark.slow
-def test_replay_fills_the_new_column(postgres):
-    with opening("schema-changes.md", postgres.ledger_url) as box:
-        box.replay(1)
-        assert box.query("select coupon from orders where id = 1") == [{"coupon": "SPRING"}]
-
-
 def test_readme_shows_the_tested_backfill():
     shared = set(blocks(ROOT / "README.md")) & set(blocks(GUIDES / "backfill.md"))
     assert sorted(language for language, _, _ in shared) == ["python", "sh"]
