@@ -20,15 +20,19 @@ from ratchet.ledger.work import Run
 from ratchet.operate.deletion.drop import drop
 from ratchet.operate.deletion.prune import prune
 from ratchet.operate.doctor import database
+from ratchet.operate.doctor.views import check_views
 from ratchet.operate.migrate import migrate
 from ratchet.operate.roles import RIGHTS, Granted, grant
+from ratchet.operate.snapshot.letters import counts
+from ratchet.operate.snapshot.status import statuses
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.compact import compact
 from ratchet.protocol.expire import expire
+from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.oldest.postgres import as_superuser
 
-from .staging import SPEC, Log, prepare, start
+from .staging import SPEC, Log, do, prepare, start
 
 LINE = SPEC.model_copy(update={"keep_deltas": timedelta(0)})
 KEPT = LINE.model_copy(
@@ -238,14 +242,34 @@ def test_the_readers_role_reads_every_sink_and_the_whole_ledger_but_no_stage(gra
         transact(ledger, "run")
         prepare(ledger, LINE, start(ledger, LINE, Log(), "run", 1))
     with psycopg.connect(granted.url(granted.reader)) as conn:
-        hidden = "ratchet_delta.", "ratchet.chunks", "ratchet.kept_chunks"
+        hidden = "ratchet_delta.", "ratchet.chunks", "ratchet.kept_chunks", "ratchet.dead_letters"
         of_ledger = [name for name in metadata.tables if not name.startswith(hidden)]
-        for name in ("rows", "totals", "latest", "archive.rows", "ratchet.dead_letters", *of_ledger):
+        for name in ("rows", "totals", "latest", "archive.rows", *of_ledger):
             conn.execute(sql.SQL("select * from {}").format(sql.Identifier(*name.split("."))))
         (stage,) = conn.execute("select relation from ratchet.stages where sink = 'rows'").fetchone()
     reading = sql.SQL("select * from {}").format(sql.Identifier("ratchet_stage", stage))
     assert granted.is_refused(granted.reader, reading)
     assert granted.is_refused(granted.reader, sql.SQL("table ratchet.kept_chunks"))
+
+
+def test_reader_cannot_read_raw_records(granted):
+    letter = {"timestamp": None, "key": b"k", "value": b'{"card": "4111"}', "headers": None, "error": "no amount"}
+    with Ledger(granted.url(granted.pipeline)) as ledger:
+        begun = start(ledger, LINE, Log(), "run")
+        do(ledger, LINE, begun, lambda *_: {DEAD_LETTERS: [letter]})
+        commit(ledger, LINE, begun.claim)
+    for columns in ("key", "value", "headers", "*", "d"):
+        assert granted.is_refused(granted.reader, f"select {columns} from ratchet.dead_letters d")  # noqa: S608
+    with Ledger(granted.url(granted.reader)) as ledger:
+        assert [(each.reason, each.letters) for each in counts(ledger, LINE.name).reasons] == [("no amount", 20)]
+        with ledger.snapshot() as conn:
+            assert statuses(conn, [LINE.name])[LINE.name].dead_letters.count == 20
+    with Ledger(granted.url(granted.owner)) as ledger:
+        assert [each.severity for each in check_views(ledger)] == ["ok"]
+        with psycopg.connect(granted.url(granted.owner)) as conn:
+            conn.execute(sql.SQL("grant select on ratchet.dead_letters to {}").format(sql.Identifier(granted.reader)))
+    granted.migrate()
+    assert not granted.is_refused(granted.reader, "select value from ratchet.dead_letters")
 
 
 def test_every_exception_names_a_table_of_the_ledger():

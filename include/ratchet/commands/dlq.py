@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
+import stat
 import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -37,7 +40,7 @@ def dlq(
     raw: Annotated[bool, typer.Option("--raw", help="Always print keys and values as base64.")] = False,
     out: Annotated[
         Path | None,
-        typer.Option(help="Write the dead letters to this file as JSON Lines.", dir_okay=False, show_default=False),
+        typer.Option(help="Write them as JSON Lines to this file, with mode 600.", dir_okay=False, show_default=False),
     ] = None,
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
@@ -82,7 +85,10 @@ def _format_dead_letters(counts: Counts, letters: Iterable[Letter], raw: bool) -
 def _write_json_lines(out: Path, letters: Iterable[Letter]) -> int:
     count = 0
     try:
-        with out.open("w", encoding="utf-8") as file:
+        with open(out, "w", encoding="utf-8", opener=partial(os.open, mode=0o600)) as file:
+            # An existing file keeps its mode when it is opened. A pipe or a terminal is left alone.
+            if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+                os.fchmod(file.fileno(), 0o600)
             for letter in letters:
                 file.write(json.dumps(asdict(letter), default=plain, ensure_ascii=False) + "\n")
                 count += 1

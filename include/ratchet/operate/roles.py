@@ -10,7 +10,7 @@ from psycopg.errors import InsufficientPrivilege
 from sqlalchemy import Connection, func, select, text
 
 from ratchet.errors import SettingsError
-from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
+from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA, dead_letters
 from ratchet.ledger.work import Relation, counted
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.schema import ownership
@@ -59,6 +59,8 @@ RIGHTS: dict[str, tuple[str, ...]] = {
 """What the pipelines may do with the other tables of the ledger."""
 HIDDEN_FROM_READERS = frozenset({"chunks", "kept_chunks"})
 """The ledger tables that hold uncommitted rows, or fields that no sink stores."""
+RECORD_COLUMNS = ("key", "value", "headers")
+"""The columns of dead letters that hold the raw record, which the reader role may not read."""
 _SCHEMAS = {SCHEMA: "USAGE", DELTA_SCHEMA: "USAGE", STAGE_SCHEMA: "USAGE, CREATE"}
 """What they may do with ratchet's own schemas."""
 
@@ -93,6 +95,7 @@ def grant(
     never a delta table, in which rows stand that are not committed. Both may so with every line that the ledger knows,
     whichever checkout has its spec. The caller owns all of that. Raises SettingsError where a role is missing, could do
     everything anyway, or would not get what it needs for `specs`; what it lacks for other lines is in the answer.
+    The reader role does not get the raw records of dead letters.
     """
     if pipeline_role is not None and pipeline_role == reader_role:
         raise SettingsError(
@@ -114,8 +117,17 @@ def grant(
         _check_role(conn, reader_role)
         wanted = {(SCHEMA, name): ("SELECT",) for name in ledger if name not in HIDDEN_FROM_READERS} | to_read
         lacks = _give(conn, reader_role, {SCHEMA: "USAGE"}, wanted, may_lack)
+        hide_records(conn, reader_role)
         granted.append(Granted(reader_role, is_reader=True, tables=len(wanted), lacks=lacks))
     return granted
+
+
+def hide_records(conn: Connection, role: str) -> None:
+    """Replace a role's SELECT on dead letters with SELECT on the columns other than RECORD_COLUMNS."""
+    view = sql.Identifier(SCHEMA, dead_letters.name)
+    columns = [column.name for column in dead_letters.columns if column.name not in RECORD_COLUMNS]
+    _execute(conn, "REVOKE SELECT ON {} FROM {}", view, role)
+    _execute(conn, f"GRANT SELECT ({', '.join('{}' for _ in columns)}) ON {{}} TO {{}}", *columns, view, role)
 
 
 def sink_privileges(conn: Connection, *, is_reader: bool) -> TablePrivileges:

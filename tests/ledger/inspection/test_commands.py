@@ -129,6 +129,16 @@ def test_dead_letters_are_listed_and_exported(ledger, log, ratchet, tmp_path):
         ratchet("dlq", "line", "--out", str(tmp_path / "none" / "letters"))
 
 
+@pytest.mark.parametrize("exists", [False, True])
+def test_export_is_private(ledger, ratchet, tmp_path, exists):
+    out = tmp_path / "letters.jsonl"
+    if exists:
+        out.write_text("an earlier export")
+        out.chmod(0o644)
+    ratchet("dlq", "line", "--out", str(out))
+    assert (out.stat().st_mode & 0o777, out.read_text()) == (0o600, "")
+
+
 def test_export_is_complete_unless_limited(ledger, log, ratchet, tmp_path):
     log.stable = {0: 20, 1: 20}
     letter = {"timestamp": WHEN, "key": None, "value": b"?", "headers": None, "error": "bad"}

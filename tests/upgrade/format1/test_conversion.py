@@ -65,7 +65,7 @@ DATA = [
 
 def data(database):
     parts = (f"select {number}, q::text from ({query}) q" for number, query in enumerate(DATA))
-    return database.query(" union all ".join(parts), READER)
+    return database.query(" union all ".join(parts), PIPELINES)
 
 
 def faults(database, *specs):

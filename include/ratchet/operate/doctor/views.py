@@ -20,7 +20,7 @@ _EXPOSED = text("""
         lateral (select v.relacl union all select attacl from pg_attribute where attrelid = v.oid) acl (items),
         aclexplode(items), coalesce((select rolname::text from pg_roles where oid = grantee), 'public') reader
     where v.relkind = 'v' and privilege_type = 'SELECT' and grantee <> v.relowner
-        and not has_table_privilege(reader, 'ratchet.dead_letters', 'select')
+        and not has_any_column_privilege(reader, 'ratchet.dead_letters', 'select')
         and not exists (
             select from pg_options_to_table(v.reloptions)
             where case when option_name = 'security_barrier' then option_value::boolean end)
@@ -31,7 +31,7 @@ _EXPOSED = text("""
             where t.relnamespace = to_regnamespace(:delta))
     group by 1, 2 order by 1, 2
 """)
-"""A role that can read dead letters is already trusted with records that no sink shows."""
+"""A role that can read dead letters and their reasons is already trusted with values that no sink shows."""
 _ROW_SECURITY = text("select relname from pg_class where relnamespace = to_regnamespace(:delta) and relrowsecurity")
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -15,11 +15,11 @@ from ratchet.ledger import migrations
 from ratchet.ledger.database.replication import set_missing_identities
 from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
 from ratchet.ledger.rows import Transaction
-from ratchet.ledger.schema import SCHEMA, metadata, prunes, transactions
+from ratchet.ledger.schema import SCHEMA, dead_letters, metadata, prunes, roles, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_in, is_unfinished, move
 from ratchet.operate.deletion.prune import border_after
-from ratchet.operate.roles import APPEND_ONLY, HIDDEN_FROM_READERS, RIGHTS, check_owner
+from ratchet.operate.roles import APPEND_ONLY, HIDDEN_FROM_READERS, RIGHTS, check_owner, hide_records
 from ratchet.operate.upgrade.format1 import ledger as format1
 from ratchet.operate.upgrade.format1.replacement import execute, grant, grantees
 
@@ -52,6 +52,8 @@ def upgrade_schema(conn: Connection, before: str | None, who: str, say: Callable
         t, old = transactions.c, transactions.alias().c
         is_lenient = exists().where(old.pipeline == t.pipeline, old.txid == t.txid, old.decoder_version < 4)
         _abort(conn, (t.revision > 0) & t.releases.is_(None) & is_lenient, "the replay must be checked again", who, say)
+    if "0028_pending_upgrades" in pending:
+        _hide_records_from_readers(conn, say)
     _correct_prune_borders(conn)
 
 
@@ -61,6 +63,15 @@ def _abort(conn: Connection, which: ColumnElement[bool], why: str, who: str, say
     for row in Transaction.all(conn.execute(query)):
         say(f"{row.pipeline}: {row} is {row.state}; its records must be read from Kafka again")
         move(conn, row, State.ABORTED, who=who, why=why, reason=row.reason or why)
+
+
+def _hide_records_from_readers(conn: Connection, say: Callable[[str], None]) -> None:
+    """Earlier releases granted the reader role every column of dead letters."""
+    remembered = conn.scalars(select(roles.c.role).where(roles.c.is_reader))
+    readers = _readers(conn, _owners(conn)).union(remembered) - format1.pipeline_roles(conn)
+    for role in sorted(filter(None, readers & grantees(conn, (SCHEMA, dead_letters.name), "SELECT"))):
+        hide_records(conn, role)
+        say(f"role {role} can no longer read the key, value and headers of dead letters")
 
 
 def _correct_prune_borders(conn: Connection) -> None:
@@ -79,12 +90,18 @@ def inheriting_privileges(conn: Connection) -> Generator[None]:
     """
     before = _owners(conn)
     yield
-    selecting = [grantees(conn, (SCHEMA, name), "SELECT") for name in before.keys() - HIDDEN_FROM_READERS]
+    readers = _readers(conn, before)
     for name in _owners(conn).keys() - before.keys():
         execute(conn, "alter table {} owner to {}", (SCHEMA, name), (before["pipelines"],))
         grant(conn, (SCHEMA, name), RIGHTS.get(name, APPEND_ONLY), format1.pipeline_roles(conn))
         if name not in HIDDEN_FROM_READERS:
-            grant(conn, (SCHEMA, name), ("SELECT",), selecting[0].intersection(*selecting))
+            grant(conn, (SCHEMA, name), ("SELECT",), readers)
+
+
+def _readers(conn: Connection, tables: Iterable[str]) -> set[str | None]:
+    """Return the roles that can read all of these ledger tables, apart from those hidden from readers."""
+    first, *others = (grantees(conn, (SCHEMA, name), "SELECT") for name in set(tables) - HIDDEN_FROM_READERS)
+    return first.intersection(*others)
 
 
 def _owners(conn: Connection) -> dict[str, str]:
