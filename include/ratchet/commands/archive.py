@@ -18,8 +18,7 @@ def archive(
     ] = None,
 ) -> None:
     """Package ratchet, your specs and transforms, and their dependencies for Spark's --archives, without Airflow."""
-    from ratchet.spark.deployment.archive import PYTHON, contents_for, package_files, write
-    from ratchet.spark.deployment.credentials import credential_warnings
+    from ratchet.spark.deployment.archive import PYTHON, contents_for, write
     from ratchet.spec.loading import load_pipelines, none_found
 
     if not file.name.endswith((".tar.gz", ".tgz")):
@@ -32,8 +31,8 @@ def archive(
     typer.echo(f"packing {', '.join(['ratchet', *contents.packages])} and {dependencies}")
     for name in contents.data_files:
         typer.echo(f"  with data file {name}")
-    for message in credential_warnings(package_files(contents.packages)):
-        typer.echo(f"warning: {message}", err=True)
+    for name in contents.credentials:
+        typer.echo(f"  without credential {name}")
     try:
         write(contents, file)
     except OSError as error:

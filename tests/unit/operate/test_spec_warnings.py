@@ -1,4 +1,4 @@
-"""Warnings about valid specs, connections and project files that probably do not do what their author expects."""
+"""Warnings about valid specs and connections that probably do not do what their author expects."""
 
 import json
 
@@ -7,7 +7,6 @@ import pytest
 from ratchet import Debezium, Json, Pipeline, Sql, Topic, Upsert
 from ratchet.airflow import connections
 from ratchet.operate.project.spec_warnings import warnings_of
-from ratchet.spark.deployment.credentials import credential_warnings
 from ratchet.values.ignored_settings import WARNINGS
 from tests.ledger.running import here
 
@@ -66,12 +65,3 @@ def test_a_generic_lookup_connection(monkeypatch, connection, warnings):
     monkeypatch.setattr(WARNINGS, "remedies", {})
     monkeypatch.setattr(WARNINGS, "report", (messages := []).append)
     assert ("://" not in connections._lookup("rates").url) == warnings == len(messages)
-
-
-def test_credentials_among_project_files(tmp_path):
-    marker = "-----BEGIN PRIVATE KEY-----"
-    files = {"account.json": marker, "kafka.keytab": "", "parser.py": marker, "ca.pem": "-----BEGIN CERTIFICATE-----"}
-    for name, content in files.items():
-        (tmp_path / name).write_text(content)
-    messages = credential_warnings((name, tmp_path / name) for name in (*files, "missing"))
-    assert [each.split()[0] for each in messages] == ["account.json", "kafka.keytab"]

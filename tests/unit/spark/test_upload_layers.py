@@ -2,6 +2,8 @@
 
 import os
 import sys
+import tarfile
+from dataclasses import replace
 
 import pytest
 
@@ -60,6 +62,36 @@ def test_extras_and_imported_parts_of_namespaces_are_packed(project):
     names = archive.contents_for([spec(into=Iceberg("shop.rows", catalog="lake"))]).distributions.keys()
     assert {"pyiceberg", "pyiceberg-core", "rates"} <= names
     assert not {"deltalake", "unused"} & names
+
+
+@pytest.mark.parametrize("is_installed", [False, True])
+def test_credentials_are_not_packed(project, is_installed):
+    marker = "-----BEGIN PRIVATE KEY-----"
+    secrets = {"shop/client.key": "", "shop/kafka.keytab": "", "shop/account.json": marker, "shop/tls/id.pem": marker}
+    others = {"shop/etl.py": f"MARKER = '{marker}'", "shop/ca.pem": "-----BEGIN CERTIFICATE-----", "shop/a.csv": ""}
+    files, root = secrets | others, project / "site-packages" if is_installed else project
+    if is_installed:
+        (project / "shop").rename(root / "shop")
+        record = "".join(f"{name},sha256=a,0\n" for name in files)
+        files |= {"shop-1.dist-info/RECORD": record, "shop-1.dist-info/METADATA": "Name: shop\nVersion: 1\n"}
+    for name, text in files.items():
+        (root / name).parent.mkdir(exist_ok=True)
+        (root / name).write_text(text)
+
+    def packed(target):
+        with tarfile.open(target) as tar:
+            return {name.partition("/")[2] for name in tar.getnames() if "/shop/" in name}
+
+    environment = Environment(spec())
+    for layer in [environment.project, *(each for each in environment.libraries if each.name.startswith("packages"))]:
+        environment.write(layer, project / "layer")
+        assert packed(project / "layer") == others.keys()
+    contents = archive.contents_for([spec()])
+    assert contents.credentials == sorted(secrets)
+    # The other distributions would take a minute to pack.
+    distributions = {name: each for name, each in contents.distributions.items() if name == "shop"}
+    archive.write(replace(contents, distributions=distributions), project / "archive.tar.gz")
+    assert packed(project / "archive.tar.gz") == others.keys()
 
 
 def test_an_edit_during_packing_is_refused(project):

@@ -24,6 +24,7 @@ from packaging.utils import canonicalize_name
 from ratchet.errors import SettingsError
 from ratchet.extras import DISTRIBUTION, extras_of
 from ratchet.source import cloud_tokens
+from ratchet.spark.deployment.credentials import is_credential_file
 from ratchet.spark.version_check import IN_ARCHIVE
 from ratchet.spec import code, project
 from ratchet.spec.loading import modules
@@ -55,11 +56,19 @@ class Contents:
     packages: list[str]
     """Top-level packages and modules that are copied from their source folders."""
     distributions: dict[str, metadata.Distribution]
+    own: Sequence[str] = ()
+    """The top-level packages of the transforms, which may be among the `distributions`."""
+
+    @property
+    def credentials(self) -> list[str]:
+        """The user's files that are left out."""
+        files = package_files({*self.packages, *self.own})
+        return sorted(name for name, file in files if is_credential_file(name, file))
 
     @property
     def data_files(self) -> list[str]:
         """The files of `packages` that are not Python code, which the user may not want on executors."""
-        return sorted(name for name, file in package_files(self.packages) if file.suffix not in (".py", ".pyc"))
+        return sorted(name for name, file in project_files(self.packages) if file.suffix not in (".py", ".pyc"))
 
 
 @dataclass(frozen=True)
@@ -68,6 +77,8 @@ class Imports:
 
     local: list[str]
     installed: list[str]
+    own: Sequence[str] = ()
+    """The top-level packages of the transforms and two-phase sinks, whether or not they are installed."""
 
 
 def contents_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Contents:
@@ -113,7 +124,8 @@ def imports_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Impor
             (installed if is_listed else local).add(top)
         if top in local | own:
             pending += code.imports_of(module)
-    return Imports(sorted(local), sorted(name for top in installed for name in _parts_used(top, seen)))
+    parts = sorted(name for top in installed for name in _parts_used(top, seen))
+    return Imports(sorted(local), parts, sorted(own - code.PROVIDED))
 
 
 def _parts_used(top: str, modules: set[str]) -> set[str]:
@@ -135,7 +147,7 @@ def resolve(imports: Imports, extras: Sequence[str]) -> Contents:
         # Only the catalog knows whether a table is on Azure.
         requirements.append(Requirement("adlfs"))
     requirements += (Requirement(owner) for module in imports.installed for owner in _owners(module))
-    return Contents(imports.local, _closure(requirements))
+    return Contents(imports.local, _closure(requirements), imports.own)
 
 
 def _owners(module: str) -> Iterator[str]:
@@ -196,16 +208,24 @@ def paths_of(top: str) -> list[Path]:
 
 def _files(contents: Contents) -> Iterator[tuple[str, Path]]:
     """Yield each file's name inside site-packages, and its path here."""
-    yield from distribution_files(contents.distributions)
-    yield from package_files(["ratchet", *contents.packages])
+    yield from distribution_files(contents.distributions, contents.own)
+    yield from package_files(["ratchet"])
+    yield from project_files(contents.packages)
 
 
-def distribution_files(distributions: dict[str, metadata.Distribution]) -> Iterator[tuple[str, Path]]:
-    """Yield the importable files of distributions, each with its name on the import path."""
+def distribution_files(
+    distributions: dict[str, metadata.Distribution], own: Sequence[str] = ()
+) -> Iterator[tuple[str, Path]]:
+    """Yield the importable files of distributions, each with its name on the import path.
+
+    Credentials are left out of the packages in `own`. Other libraries have example keys in files that they need.
+    """
     for name, distribution in distributions.items():
         if distribution.files is None:
             raise SettingsError(f"Package {name} does not list its files. Reinstall it with pip.")
         for file in distribution.files:
+            if file.parts[0] in own and is_credential_file(str(file), Path(file.locate())):
+                continue
             if ".." not in file.parts and not str(file).startswith(_TEST_SUITES):
                 yield str(file), Path(file.locate())
                 if file.suffix == ".py":
@@ -217,3 +237,8 @@ def package_files(packages: Iterable[str], excluded: tuple[str, ...] = ()) -> It
     for package in packages:
         for path in paths_of(package):
             yield from project.files_at(path, package if path.is_dir() else path.name, excluded, strict=True)
+
+
+def project_files(packages: Iterable[str], excluded: tuple[str, ...] = ()) -> Iterator[tuple[str, Path]]:
+    """Yield the `package_files` of the user's packages, except credentials."""
+    return (each for each in package_files(packages, excluded) if not is_credential_file(*each))

@@ -1,9 +1,7 @@
-"""Recognizes private keys, keytabs and keystores among the project files that are sent to executors."""
+"""Recognizes private keys, keytabs and keystores among the project's files, which are never sent to executors."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from pathlib import Path
 
 from ratchet.spec.data_files import CREDENTIAL_SUFFIXES
@@ -15,12 +13,9 @@ def is_credential(name: str, content: bytes) -> bool:
     return name.endswith(CREDENTIAL_SUFFIXES) or (not name.endswith((".py", ".pyc")) and b"PRIVATE KEY-----" in content)
 
 
-def credential_warnings(files: Iterable[tuple[str, Path]]) -> Iterator[str]:
-    """Yield a message for each credential. The file is still sent, because a transform may need it."""
-    for name, path in files:
-        with suppress(OSError), path.open("rb") as file:
-            if is_credential(name, file.read(_EXAMINED_BYTES)):
-                yield (
-                    f"{name} looks like a credential, and is copied to Spark's executors. Move it out of the package "
-                    "unless they need it."
-                )
+def is_credential_file(name: str, path: Path) -> bool:
+    """Return whether a file is a credential. A missing file is judged by its name."""
+    if name.endswith((".py", ".pyc")) or not path.is_file():
+        return is_credential(name, b"")
+    with path.open("rb") as file:
+        return is_credential(name, file.read(_EXAMINED_BYTES))

@@ -14,7 +14,7 @@ import sysconfig
 import tarfile
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -22,9 +22,7 @@ from importlib import metadata
 from pathlib import Path
 
 from ratchet.errors import OtherCode
-from ratchet.logs import get_logger
 from ratchet.spark.deployment import archive
-from ratchet.spark.deployment.credentials import credential_warnings
 from ratchet.spark.upload.launcher import UNUSED_SECONDS, folder_of
 from ratchet.spec import code, project
 from ratchet.spec.pipeline import Pipeline
@@ -52,8 +50,7 @@ class Environment:
         self._imports = archive.imports_for([spec], include)
         self._extras = archive.extras_for([spec])
         # A transform's package is compared by content even if it is installed, as it is in the code hash.
-        own = {module.partition(".")[0] for module in spec.worker_modules} - code.PROVIDED
-        self._packages = sorted({*self._imports.local, *own})
+        self._packages = sorted({*self._imports.local, *self._imports.own})
         self.project = Layer(self._project_name(), self._project_files)
         self.variables = {project.VARIABLE: project.spec_package()}
         self.key = self._key(self.project.name, code.library_hash())
@@ -73,7 +70,7 @@ class Environment:
         added = {name: each for name, each in contents.distributions.items() if name not in base}
         layers = [Layer(f"ratchet-{_hash([code.library_hash()])}", partial(archive.package_files, ["ratchet"]))]
         if added:
-            layers.append(_distributions_layer("packages", added))
+            layers.append(_distributions_layer("packages", added, contents.own))
         return [*layers, _distributions_layer("dependencies", base)]
 
     def write(self, layer: Layer, target: Path) -> None:
@@ -82,8 +79,6 @@ class Environment:
         Raises:
             OtherCode: Files have changed since the layers were named, so caches would keep the wrong contents.
         """
-        for message in credential_warnings(self._project_files() if layer is self.project else ()):
-            get_logger().warning(message)
         unfinished = target.with_suffix(".partial")
         layer.write(unfinished)
         project_name = self._project_name() if layer is self.project else self.project.name
@@ -92,7 +87,7 @@ class Environment:
         unfinished.replace(target)
 
     def _project_files(self) -> Iterator[tuple[str, Path]]:
-        return archive.package_files(self._packages, excluded=("__pycache__",))
+        return archive.project_files(self._packages, excluded=("__pycache__",))
 
     def _project_name(self) -> str:
         return "project-" + _hash(sorted(f"{name} {_file_hash(file)}" for name, file in self._project_files()))
@@ -113,7 +108,7 @@ def build_cache() -> Iterator[Path]:
                 file.unlink()
 
 
-def _distributions_layer(kind: str, distributions: dict[str, metadata.Distribution]) -> Layer:
+def _distributions_layer(kind: str, distributions: dict[str, metadata.Distribution], own: Sequence[str] = ()) -> Layer:
     # RECORD has each file's hash, which tells two builds of one version apart. Scripts and bytecode vary by machine.
     lines = [
         line
@@ -121,7 +116,10 @@ def _distributions_layer(kind: str, distributions: dict[str, metadata.Distributi
         for line in (each.read_text("RECORD") or f"{name} {each.version}").splitlines()
         if not line.startswith("../") and "__pycache__" not in line
     ]
-    return Layer(f"{kind}-{_hash(sorted(lines))}", partial(archive.distribution_files, distributions))
+    # These packages lose their credentials, so the layer differs from that of a pipeline which only imports them.
+    filtered = [name for name in own if any(line.startswith(f"{name}/") for line in lines)]
+    files = partial(archive.distribution_files, distributions, filtered)
+    return Layer(f"{kind}-{_hash([*sorted(lines), *filtered])}", files)
 
 
 def _file_hash(file: Path) -> str:
