@@ -112,7 +112,8 @@ class Deployment:
         conf |= {"spark.cores.max": "1", "spark.local.dir": str(self.stack.home / "driver")}
         (self.stack.home / "spark-defaults.conf").write_text("".join(f"{k} {v}\n" for k, v in conf.items()))
         ports = {"SPARK_PORT": url.rpartition(":")[2], "CONNECT_PORT": self.stack.spark.rpartition(":")[2]}
-        return {"SPARK_CONF_DIR": str(self.stack.home), "SPARK_LOCAL_IP": HOST, "SPARK_HOST": HOST, **ports}
+        server = {"SPARK_HOST": HOST, "SPARK_TOKEN": "", **ports}
+        return {"SPARK_CONF_DIR": str(self.stack.home), "SPARK_LOCAL_IP": HOST, **server}
 
     def _airflow(self) -> dict[str, str]:
         metadata = self.stack.database_url("airflow").replace("postgresql://", "postgresql+psycopg2://")

@@ -37,7 +37,6 @@ from ratchet.spark.engine import _PATIENCE, connect_session
 # The server is already running, so a refused client need not retry for 45 seconds.
 _PATIENCE["max_retries"] = 2
 target = spark_target("ratchet_spark")
-print(target.in_clear)
 try:
     with connect_session(target.url, "p", "code") as spark:
         # More than gRPC or a proxy would take by default in one message, and in one request.
@@ -46,7 +45,7 @@ try:
 except EngineUnreachable as error:
     print(error)
 """
-"""What a process task does with its connection: whether it would warn, then how much has arrived, or what it says."""
+"""What a process task does with its connection: how much has arrived, or what it says."""
 
 
 @pytest.fixture(scope="module")
@@ -109,8 +108,8 @@ def ask(behind_tls) -> Callable[..., list[str]]:
     return asks
 
 
-def test_the_connection_of_the_compose_file_reaches_it_and_is_no_reason_to_warn(ask):
-    assert ask()[-2:] == ["None", str(20_000_000)]
+def test_the_connection_of_the_compose_file_reaches_it(ask):
+    assert ask()[-1] == str(20_000_000)
 
 
 def test_who_has_another_token_is_told_that_it_is_refused(ask):

@@ -32,9 +32,8 @@ def run_begin(context: Any, pipeline: str) -> list[dict[str, Any]]:
     log = get_logger()
     run, params = run_of(context), context["params"]
     with working_on(pipeline) as spec:
-        in_clear = connections.spark_target(spec.spark).in_clear
-        if in_clear:
-            log.warning(in_clear)
+        # An unusable Spark connection fails the run before it opens a transaction.
+        connections.spark_target(spec.spark)
         kafka = connections.kafka_properties(spec.kafka, log.info)
         instead = spark_source_reason(spec.source, kafka)
         if instead:

@@ -38,7 +38,7 @@ _HOW = {
     "kafka": 'airflow connections add {id} --conn-type kafka --conn-extra \'{{"bootstrap.servers": "HOST:9092"}}\'',
     "endpoint": "airflow connections add {id} --conn-type http --conn-host https://HOST --conn-port 8081",
     "spark": "airflow connections add {id} --conn-type spark_connect --conn-host sc://HOST --conn-port 15002 "
-    "(or --conn-type spark --conn-host spark://HOST --conn-port 7077)",
+    "--conn-password TOKEN (or --conn-type spark --conn-host spark://HOST --conn-port 7077)",
 }
 
 UI, APPLICATION = "ui", "{application_id}"

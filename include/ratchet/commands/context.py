@@ -185,7 +185,7 @@ def check_order(first: int, last: int) -> None:
 def optional_spark_url() -> str | None:
     """The address of Spark Connect, if one is configured."""
     if not uses_airflow():
-        return variables().get("RATCHET_SPARK")
+        return spark_url() if variables().get("RATCHET_SPARK") else None
     try:
         return spark_url()
     except SettingsError:
@@ -194,6 +194,8 @@ def optional_spark_url() -> str | None:
 
 def spark_url() -> str:
     """The address of Spark Connect."""
+    from ratchet.spark.connect_address import checked_address
+
     if uses_airflow():
         target = settings.connections().spark_target(settings.connection_id("spark"))
         if not target.connect:
@@ -205,7 +207,11 @@ def spark_url() -> str:
     url = variables().get("RATCHET_SPARK")
     if not url:
         raise SettingsError("no Spark server is configured. Set RATCHET_SPARK=sc://HOST:15002.")
-    return url
+    remedy = (
+        "Put a TLS proxy in front of the server and use 'sc://HOST:PORT/;use_ssl=true', or use "
+        "'sc://HOST:PORT/;plaintext=true' if you trust the network."
+    )
+    return checked_address(url, "RATCHET_SPARK", remedy)
 
 
 def endpoints(spec: Pipeline) -> dict[str, Endpoint]:

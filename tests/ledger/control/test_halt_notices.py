@@ -293,7 +293,7 @@ def test_any_task_reports_a_halt(ledger, log, monkeypatch, teller):
     spec = spec_of("paged")
     monkeypatch.setattr("ratchet.airflow.run.load_pipeline", lambda name: spec)
     monkeypatch.setattr(connections, "ledger_url", lambda connection: ledger.url)
-    monkeypatch.setattr(connections, "spark_target", lambda connection: SimpleNamespace(in_clear=None))
+    monkeypatch.setattr(connections, "spark_target", lambda connection: None)
     monkeypatch.setattr(connections, "kafka_properties", lambda *_: {})
     topic = SimpleNamespace(offsets=lambda _, *how, **more: log.offsets(*how, **more), offsets_at=None)
     monkeypatch.setattr("ratchet.airflow.begin_task.Kafka", lambda _: nullcontext(topic))

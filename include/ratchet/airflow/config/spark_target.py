@@ -8,6 +8,7 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from ratchet.errors import SettingsError
+from ratchet.spark.connect_address import PLAINTEXT, checked_address
 from ratchet.values.ignored_settings import WARNINGS, warn_ignored
 from ratchet.values.login_settings import Login, ignore, unused
 
@@ -17,8 +18,12 @@ _NOT_PARAMETERS = frozenset(
 """Keys of the extra that belong to ratchet or to spark-submit."""
 _CLIENT_PARAMETERS = ("user_id", "token", "use_ssl", "user_agent")
 """Spark's client sends all other parameters as gRPC headers."""
-_SENT = re.compile("|".join(("x-.*", "grpc_.*", "authorization", *_CLIENT_PARAMETERS)), re.IGNORECASE)
+_SENT = re.compile("|".join(("x-.*", "grpc_.*", "authorization", PLAINTEXT, *_CLIENT_PARAMETERS)), re.IGNORECASE)
 """The keys of the extra that are parameters. Other tools keep their own notes there."""
+_UNENCRYPTED = (
+    'Put a TLS proxy in front of the server and add {"use_ssl": true} to the extra of the connection, or add '
+    '{"plaintext": true} if you trust the network.'
+)
 
 
 @dataclass(frozen=True)
@@ -37,21 +42,6 @@ class SparkTarget:
     def cluster_mode(self) -> bool:
         """Whether the driver runs away from this machine."""
         return not self.connect and self.extra.get("deploy-mode") == "cluster"
-
-    @property
-    def in_clear(self) -> str | None:
-        """Why others may read what is sent to a Connect server, in a line; None where they cannot."""
-        address, _, parameters = self.url.removeprefix("sc://").partition("/;")
-        is_near = address.startswith(("localhost:", "127.", "[::1]:"))
-        # As Spark's client has it: a token is never sent without TLS.
-        is_safe = re.search(r"(^|;)(use_ssl=true(;|$)|token=)", parameters.lower())
-        if not self.connect or is_near or is_safe:
-            return None
-        return (
-            f"connection {self.connection!r}: traffic to Spark Connect at {address} is not encrypted, and includes "
-            "the ledger and Kafka credentials. Put a TLS proxy in front of the server, and set use_ssl in the "
-            "connection's extra."
-        )
 
 
 def target_of(connection: str, found: Any, extra: dict[str, Any]) -> SparkTarget:
@@ -90,7 +80,8 @@ def target_of(connection: str, found: Any, extra: dict[str, Any]) -> SparkTarget
     )
     ignore(where, others, login, "Remove it, or send it as an ASCII header by appending ;NAME=VALUE to the host.")
     text = "".join(f";{name}={quote(value, safe='')}" for name, value in parameters.items())
-    return SparkTarget(connection, connect=True, url=f"sc://{host}" + (f"/{text}" if text else ""), extra=extra)
+    url = checked_address(f"sc://{host}" + (f"/{text}" if text else ""), where, _UNENCRYPTED)
+    return SparkTarget(connection, connect=True, url=url, extra=extra)
 
 
 def _can_send(name: str, value: object) -> bool:
