@@ -102,7 +102,7 @@ def test_a_run_is_led_to_its_transactions(as_: As, ledger, log):
 
 def test_where_a_record_is_and_where_a_row_comes_from(as_: As, ledger, log):
     committed(ledger, log, "a")
-    client = as_("vera")
+    client = as_("ulf")
     found = client.get("/pipelines/line/where", params={"partition": 1, "offset": 4}).json()
     of = found["places"][0]["sinks"][0]
     assert of["rows"] == [json.loads(row) for row in of["shown"]] == [{"a": 4, "_partition": 1, "_offset": 4, "_n": 0}]
@@ -114,7 +114,7 @@ def test_where_a_record_is_and_where_a_row_comes_from(as_: As, ledger, log):
 
 def test_letters_are_counted_cut_on_the_page_and_whole_in_the_download(as_: As, ledger, log):
     dead(ledger, SPEC, log)
-    client = as_("vera")
+    client = as_("ulf")
     assert client.get("/pipelines/line/letters/counts").json()["counted"] == 2
     page = client.get("/pipelines/line/letters", params={"most": 1}).json()
     (letter,) = page["letters"]
@@ -131,19 +131,20 @@ def test_letters_are_counted_cut_on_the_page_and_whole_in_the_download(as_: As, 
     assert [len(json.loads(line)["value_base64"]) for line in kept.text.splitlines()] == [26_668, 26_668]
 
 
-def test_values_of_a_private_pipeline_are_for_those_who_may_change_it(as_: As, ledger, log):
-    dead(ledger, SECRET, log)
+@pytest.mark.parametrize("spec", [SPEC, SECRET], ids=["default", "private"])
+def test_values_need_permission_to_edit_the_dag(as_: As, ledger, log, spec):
+    dead(ledger, spec, log)
     reads = ("letters", "letters/download", "where?partition=0&offset=1")
     for who, shown in (("vera", False), ("ulf", True)):
         client = as_(who)
-        page = client.get("/pipelines/secret/letters").json()
+        page = client.get(f"/pipelines/{spec.name}/letters").json()
         assert page["withheld"] is not shown and (page["letters"][0]["key_base64"] == "aw==") is shown
         assert page["letters"][0]["reason"] == "no" and page["letters"][0]["value_size"] == 20_000
-        kept = json.loads(client.get("/pipelines/secret/letters/download").text.splitlines()[0])
+        kept = json.loads(client.get(f"/pipelines/{spec.name}/letters/download").text.splitlines()[0])
         assert (kept["value_base64"] is not None) is shown
-        rows = client.get(f"/pipelines/secret/{reads[2]}").json()["places"][0]["sinks"][0]["rows"]
+        rows = client.get(f"/pipelines/{spec.name}/{reads[2]}").json()["places"][0]["sinks"][0]["rows"]
         assert rows == ([{"a": 1, "_partition": 0, "_offset": 1, "_n": 0}] if shown else [{}])
-        origin = client.get("/pipelines/secret/origin", params={"sink": "secret_rows", "key": "a=1"})
+        origin = client.get(f"/pipelines/{spec.name}/origin", params={"sink": spec.sinks[0].name, "key": "a=1"})
         assert origin.status_code == (200 if shown else 403)
 
 

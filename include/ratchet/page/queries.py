@@ -243,8 +243,7 @@ def some_letters(
 ) -> JSONResponse:
     """Return a page of dead letters. `next` is the next page's `after`.
 
-    In a private pipeline, keys, values and headers require permission to edit the DAG. Without it they are omitted and
-    `withheld` is true.
+    Keys, values and headers require permission to edit the DAG. Without it they are omitted and `withheld` is true.
     """
     pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
@@ -280,7 +279,7 @@ def where_is(
     offset: Annotated[int, Query(ge=0)],
     topic: str | None = None,
 ) -> JSONResponse:
-    """Find a record's transactions and its rows in each sink. Private rows are withheld like dead letters.
+    """Find a record's transactions and its rows in each sink. Rows are withheld like dead letters.
 
     `topic` is required if the pipeline has several. `shown` repeats the rows as text, because JavaScript rounds numbers
     of more than 15 digits.
@@ -302,12 +301,12 @@ def comes_from(
 ) -> JSONResponse:
     """Find the transactions and records that produced the rows with these column values.
 
-    Returns 403 if the user may not see a private pipeline's rows, because searches would reveal their values.
+    Returns 403 unless the user may edit the DAG, because searches would reveal the rows' values.
     """
     pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     if _is_withheld(spec, user):
-        raise HTTPException(403, f"values of {spec.name} are private")
+        raise HTTPException(403, f"searching the rows of {spec.name} requires permission to edit its DAG")
     return json_response(document(origins(pipelines.ledger(spec), spec, sink, parse_conditions(key), SECONDS)))
 
 
@@ -352,7 +351,7 @@ def _lags(pipelines: Pipelines, specs: list[Pipeline]) -> list[Lag]:
 
 
 def _is_withheld(spec: Pipeline, user: BaseUser) -> bool:
-    return spec.private and not editable(user, {spec.name})
+    return not editable(user, {spec.name})
 
 
 def _letter(letter: dead.Letter, *, withheld: bool) -> dict[str, object]:

@@ -79,7 +79,7 @@ export function LettersPage({ name, txid }: { name: string; txid: string | null 
         <a href={url(`${at}/download`, filter)} download>Download</a>
         {counts.value?.may_move && counts.value.counted > 0 && <ActionButton action={releaseOf(name, filter)} />}
       </div>
-      {page.value?.withheld && <p className="note">This pipeline is private. Viewing record contents requires permission to edit its DAG.</p>}
+      {page.value?.withheld && <p className="note">Viewing record contents requires permission to edit the DAG.</p>}
       {page.value && (
         <Table label="Dead letters" head={["Record", "Transaction", "Reason", "Key", "Value", "Headers", "Timestamp"]} empty="No matching records.">
           {page.value.letters.map((letter) => <LetterRow key={`${letter.topic}.${letter.partition}.${letter.offset}.${letter.txid}`} name={name} letter={letter} raw={raw} />)}

@@ -1,12 +1,12 @@
 import { type FormEvent, useState } from "react";
 import { get, type Timeline } from "./api";
-import { capitalize, named, number } from "./format";
+import { capitalize, counted, named, number } from "./format";
 import { QueryStatus, Badge, Table } from "./components";
 import { to, toRecord, useQuery } from "./hooks";
 
 interface Where {
   topic: string | null; partition: number; offset: number; planned_from: number | null; planned_until: number | null;
-  is_of_several: boolean;
+  is_of_several: boolean; withheld: boolean;
   places: { source: number; topic: string; txid: number; revision: number; state: string; from_offset: number; until_offset: number; lost_why: string | null; sinks: { sink: string; shown: string[]; unknown: string | null }[] }[];
 }
 interface Origins { sink: string; made: { txid: number; revision: number; topic: string; partition: number | null; offset: number | null }[]; more: boolean; merged: number }
@@ -52,8 +52,9 @@ function RecordResult({ name, params }: { name: string; params: URLSearchParams 
     <section key={place.source} role="status">
       <p>Transaction <a href={to(name, place.txid)}>{named(place.txid, place.revision)}</a> <Badge kind={place.state}>{capitalize(place.state.toLowerCase())}</Badge> contains this record, in the range {number(place.from_offset)} to {number(place.until_offset)} of {place.topic}.</p>
       {place.lost_why && <p className="note">Removed from the transaction by an operator: {place.lost_why}</p>}
+      {where.withheld && <p className="note">Viewing row contents requires permission to edit the DAG.</p>}
       <Table label="Output rows" head={["Sink", "Rows"]}>
-        {place.sinks.map((of) => <tr key={of.sink}><th scope="row">{of.sink}</th><td>{of.unknown ? NO_ROWS[of.unknown] ?? of.unknown : of.shown.map((row, n) => <pre key={n}>{row}</pre>)}</td></tr>)}
+        {place.sinks.map((of) => <tr key={of.sink}><th scope="row">{of.sink}</th><td>{of.unknown ? NO_ROWS[of.unknown] ?? of.unknown : where.withheld ? counted(of.shown.length, "row") : of.shown.map((row, n) => <pre key={n}>{row}</pre>)}</td></tr>)}
       </Table>
     </section>
   ));
