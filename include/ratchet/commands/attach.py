@@ -11,6 +11,7 @@ import typer
 from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, opener, print_done, who
 from ratchet.commands.options import DESTINATION
 from ratchet.commands.progress import ProgressReporter, progress
+from ratchet.errors import IllegalMove
 from ratchet.operate.reason import parse_reason
 
 
@@ -25,7 +26,7 @@ def attach(
         bool, typer.Option("--from-here", help="Keep its existing rows and send only future commits.")
     ] = False,
     with_skipped: Annotated[bool, typer.Option("--with-skipped", help="With --anew, also send skipped rows.")] = False,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask before --anew deletes expired rows.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Let --anew delete expired rows without asking.")] = False,
     dry_run: Annotated[bool, DRY_RUN] = False,
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
@@ -55,13 +56,15 @@ def attach(
             with_skipped=with_skipped,
             dry_run=dry_run,
             progress=reporter.at,
-            confirm=partial(_confirm, reporter) if sys.stdin.isatty() and sys.stderr.isatty() and not yes else None,
+            confirm=None if yes else partial(_confirm, reporter, name),
         )
     print_done(result, destinations.lines_of(result), as_json)
 
 
-def _confirm(reporter: ProgressReporter, question: str) -> None:
+def _confirm(reporter: ProgressReporter, pipeline: str, loss: str) -> None:
+    if not (sys.stdin.isatty() and sys.stderr.isatty()):
+        raise IllegalMove(f"{pipeline}: {loss} To delete them, repeat the command with --yes.")
     # The progress bar would overwrite the question.
     reporter.bar.stop()
-    typer.confirm(question, abort=True, err=True)
+    typer.confirm(f"{loss} Continue?", abort=True, err=True)
     reporter.bar.start()

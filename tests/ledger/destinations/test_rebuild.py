@@ -156,7 +156,8 @@ def test_killed_from_here_records_only_real_losses(warehouse, tmp_path, moment, 
 
 @pytest.mark.all
 @pytest.mark.parametrize(
-    ("answer", "options", "ids"), [("n", [], [1, 2]), ("y", [], [2]), ("n", ["--yes"], [2]), (None, [], [2])]
+    ("answer", "options", "ids"),
+    [("n", [], [1, 2]), ("y", [], [2]), ("n", ["--yes"], [2]), (None, [], [1, 2]), (None, ["--yes"], [2])],
 )
 def test_terminal_confirms_deleting_expired_rows(warehouse, elsewhere, tmp_path, answer, options, ids):
     box = warehouse(pipeline("append", keep=BRIEF))
@@ -191,6 +192,7 @@ def test_terminal_confirms_deleting_expired_rows(warehouse, elsewhere, tmp_path,
         user.write(f"{answer}\n".encode())
         stdin = terminal if answer else subprocess.DEVNULL
         result = subprocess.run(command, env=env, stdin=stdin, stderr=terminal, timeout=120)
-        screen = user.read(10_000).decode()
-    assert ("deletes 1 row of transactions up to 1" in screen) == (bool(answer) and not options), screen
+        screen = " ".join(user.read(10_000).decode().split())
+    assert ("deletes 1 row of transactions up to 1" in screen) == (not options), screen
+    assert ("repeat the command with --yes" in screen) == (not answer and not options), screen
     assert (result.returncode == 0, [row[0] for row in box.copied()], box.gaps()) == (ids == [2], ids, [])

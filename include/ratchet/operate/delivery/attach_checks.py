@@ -80,14 +80,14 @@ def rebuild_effect(store: Store) -> tuple[int | None, str]:
 
 
 def check_expired_rows(conn: Connection, store: Store) -> str | None:
-    """Return a question for the operator if a rebuild may delete the last copy of rows."""
+    """Describe the loss that the operator must confirm if a rebuild may delete the last copy of rows."""
     expired = retention.last_expired_txid(conn, store.destination.pipeline, [store.sink.table])
     count = sum(rows for txid, rows in (store.counts or {}).items() if txid <= expired)
     if not (count or (expired and store.counts is None and store.marker)):
         return None
     return (
         f"The rebuild deletes {counted(count, 'row') if count else 'any rows'} of transactions up to {expired} from "
-        f"{store.destination.destination}. They have expired from {store.sink.name} and cannot be sent again. Continue?"
+        f"{store.destination.destination}. They have expired from {store.sink.name} and cannot be sent again."
     )
 
 

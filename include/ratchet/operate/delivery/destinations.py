@@ -92,7 +92,7 @@ def attach(
 
     ON needs a marker from this ledger. ANEW and FROM_HERE replace any marker. Every mode then delivers the later
     commits. ANEW omits skipped rows, unless `with_skipped` cancels the skips. Before it deletes rows that have expired
-    from the sink, it passes a question to `confirm`, which raises to decline. The destination's errors pass through.
+    from the sink, it describes them to `confirm`, which raises to decline. The destination's errors pass through.
 
     Raises:
         IllegalMove: The mode is unsafe, or another operator attached or detached the destination concurrently.
