@@ -50,6 +50,8 @@ class PeriodModel:
     requested: set[int] = field(default_factory=set)
     admitting: set[tuple[int, int]] = field(default_factory=set)
     """The revisions that load late records."""
+    late: set[Position] = field(default_factory=set)
+    """The readable records that were rejected as late when they were last processed."""
     rows: set[tuple[str, Row]] = field(default_factory=set)
     """The rows of all sinks at the last check."""
     delivered: set[tuple[str, Row]] = field(default_factory=set)
@@ -86,6 +88,9 @@ class ClosingOracle(Oracle):
             assert txid in self.periods.requested, f"nobody released the late records of transaction {txid}"
             self.periods.cutoffs[txid] = NEVER
         for position in self.db.plans[txid]:
+            if (revision, position) in self.db.processed and (is_release or not self.repairs(txid)):
+                is_late = self.db.processed[revision, position] and self.time_of(position) < self.periods.cutoffs[txid]
+                (self.periods.late.add if is_late else self.periods.late.discard)(position)
             # A late release leaves the other dead letters alone.
             if (revision, position) not in self.db.processed or self.time_of(position) < self.periods.cutoffs[txid]:
                 self.db.processed[revision, position] = None
@@ -156,7 +161,8 @@ class ClosingOracle(Oracle):
         if not closing.last_txid or self.db.head < closing.last_txid or not self.is_delivered(closing.last_txid):
             return []
         start, model.closed_until, model.closing = model.closed_until, closing.until, None
-        incomplete = sorted({each.txid for each in expected_gaps(self) if each.txid <= closing.last_txid})
+        letters = [each for each in self.db.letters if each[1:3] not in model.late]
+        incomplete = sorted({each.txid for each in (*expected_gaps(self), *letters) if each.txid <= closing.last_txid})
         again = Event("reclose", start, min(closing.until, model.restored_until), None, [])
         return [again] * (start < again.until) + [Event("close", start, closing.until, closing.last_txid, incomplete)]
 

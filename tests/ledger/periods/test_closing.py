@@ -7,7 +7,7 @@ from unittest.mock import Mock, patch
 import pytest
 from sqlalchemy import Engine, event
 
-from ratchet import Append, Files
+from ratchet import Append, Files, Json, Topic
 from ratchet.errors import BrokerUnreachable, IllegalMove, RecordsLost, TopicChanged
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.operate import actions, repartition
@@ -66,6 +66,26 @@ def test_announcements_wait_for_destinations(postgres, tmp_path, way):
             assert shop.close_periods(at(10.25)) is None
             shop.maintain()
             assert shop.close_periods(at(10.25))[field] == span(9 if field == "restated" else None, 10)
+
+
+def test_dead_letters_make_a_period_incomplete(shop):
+    shop.commit([sale(3, 10.5), sale(4, 10.5) | {"id": "four"}])
+    shop.commit([sale(5, 9.5)])
+    assert len(shop.letters()) == 2
+    assert shop.close_periods(at(11.25))["incomplete"] == [2]
+    # The simulated clock is in the past, so only periods after today begin later than the load.
+    shop.close_periods(at(10**6))
+    assert shop.close_periods(at(10**6 + 1))["incomplete"] == []
+
+
+def test_released_dead_letters_leave_a_period_complete(shop):
+    shop.commit([sale(2**31, 10.5)])
+    assert len(shop.letters()) == 1
+    wider = COLUMNS.replace("id int", "id bigint")
+    sinks = [Append("sales", columns=wider), *pipeline().sinks[1:]]
+    shop.deploy(pipeline(source=Topic("sales", value=Json(wider)), sinks=sinks))
+    shop.release(2)
+    assert shop.close_periods(at(11.25))["incomplete"] == [] and 2**31 in shop.ids()
 
 
 def test_void_is_reported_even_after_a_prune(shop, monkeypatch):

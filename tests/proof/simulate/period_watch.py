@@ -83,12 +83,15 @@ class PeriodWatch:
         ends = due[event.until_time]
         unplanned = [(p, reached, ends.get(place_in(seen.names, p), 0)) for p, reached in seen.reached.items()]
         assert not self.logs.records(seen.names, unplanned), f"{event} did not wait for the plan of {unplanned}"
+        rejected = {txid for *_, txid, error in seen.contents.get(DEAD_LETTERS, ()) if error != LATE}
         for txid, ranges in seen.ranges.items():
             records = self.logs.records(seen.names, ranges)
             if any(offset < ends.get(p, 0) and _covers(event, event_time(p, offset)) for p, offset in records):
                 assert txid <= seen.head and txid not in seen.closings.undelivered, f"{event} did not wait for {txid}"
                 is_voided = seen.transactions[txid, 0].state == "VOIDED"
-                assert is_voided == (txid in event.incomplete), f"{event} misreports transaction {txid}"
+                assert (is_voided or txid in rejected) == (txid in event.incomplete), (
+                    f"{event} misreports transaction {txid}"
+                )
 
     def check_finished(self, seen: Seen) -> None:
         """A consumer that copies each announced range must have the rows of all days that are due."""

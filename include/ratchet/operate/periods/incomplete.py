@@ -1,15 +1,16 @@
-"""Selects the gaps that can affect the periods that close next."""
+"""Selects the gaps and dead letters that can affect the periods that close next."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from datetime import datetime
 
-from sqlalchemy import ColumnElement, Connection, select
+from sqlalchemy import ColumnElement, Connection, exists, select
 
 from ratchet.ledger.gaps import Gap, GapCause
 from ratchet.ledger.rows import Line
-from ratchet.ledger.schema import period_events
+from ratchet.ledger.schema import dead_letters, period_events, transactions
+from ratchet.ledger.times.cutoff import LATE
 from ratchet.ledger.times.periods import CLOSE
 from ratchet.protocol import sink_gaps
 from ratchet.spec.pipeline import Pipeline
@@ -19,12 +20,12 @@ _NEVER_EXTENDED = (GapCause.VOIDED, GapCause.ACCEPTED_LOSS, GapCause.SKIPPED)
 
 
 def incomplete_txids(conn: Connection, spec: Pipeline, line: Line, start: datetime | None, last: int) -> list[int]:
-    """Return the txids up to `last` that have a gap and can have records of the periods from `start` on."""
+    """Return the txids up to `last` whose gaps or dead letters can have records of the periods from `start` on."""
     declared = {destination.address for sink in spec.sinks for destination in sink.destinations}
     # The previous closing waited for late records, so its last transactions also have records of these periods.
     before_start = _last_closed_txid(conn, spec.name, period_events.c.at <= start) if start else 0
     previous = _last_closed_txid(conn, spec.name)
-    txids = Txids()
+    txids = _with_dead_letters(conn, spec.name, start, before_start, previous, last)
     for gap in sink_gaps.current(conn, spec, line):
         if not _is_listed(gap, declared):
             continue
@@ -35,6 +36,20 @@ def incomplete_txids(conn: Connection, spec: Pipeline, line: Line, start: dateti
             first = before_start if gap.cause is GapCause.ACCEPTED_LOSS else before_start + 1
         txids |= gap.txids & Txids.between(first, last)
     return list(txids)
+
+
+def _with_dead_letters(
+    conn: Connection, pipeline: str, start: datetime | None, before_start: int, previous: int, last: int
+) -> Txids:
+    """Select transactions by when they were loaded, because a dead letter's event time may be unreadable."""
+    d, t = dead_letters.c, transactions.c
+    letters = select(d.txid).distinct().where(d.pipeline == pipeline, d.txid > before_start, d.txid <= last)
+    if start is None:
+        return Txids.of(conn.scalars(letters))
+    # Late records belong to periods that closed earlier.
+    txid = letters.where(~d.error.startswith(LATE)).subquery().c.txid
+    precedes = exists().where(t.pipeline == pipeline, t.txid == txid, t.revision == 0, t.committed_at < start)
+    return Txids.of(conn.scalars(select(txid).where((txid > previous) | ~precedes)))
 
 
 def _is_listed(gap: Gap, declared: Collection[str]) -> bool:
