@@ -214,7 +214,8 @@ def test_undelivered_commits_are_listed_and_the_rest_is_compared(store, deploy, 
     with undelivered():
         box.replay(2, orders(1, 5))
     with patch("ratchet.operate.verification.pinning.WAIT_SECONDS", 0):
-        assert damaged(checks := compared(box)) == [[1]]
+        (unsettled,), others = damaged(checks := compared(box))
+    assert "db:latest could not be compared" in unsettled and others == [1]
     assert "db:latest: all rows, because it has undelivered commits" in unchecked(checks)
     monkeypatch.setattr("ratchet.operate.verification.pinning.sleep", lambda _: box.maintain())
     assert damaged(compared(box)) == [[1], [1]]
@@ -418,14 +419,14 @@ def test_the_command_always_lists_what_it_did_not_check(store, deploy, monkeypat
         "retired: all rows, because the spec no longer declares the sink",
         "the records in Kafka and the transform's results, because --recompute was not given",
     }
-    assert listed("--since", "2") == always | {
+    assert listed("--since", "2", "--ledger-only") == always | {
         "transactions 1 to 1, which precede --since",
-        "db:sent: all rows, because --destinations was not given",
-        "db:latest: all rows, because --destinations was not given",
+        "db:sent: all rows, because --ledger-only was given",
+        "db:latest: all rows, because --ledger-only was given",
     }
     always.add("db:latest: all rows, because it is detached")
-    assert listed("--destinations") == always | {"db:sent: values, which need --contents"}
-    assert listed("--destinations", "--contents") == always | {"db:sent: 2 rows without a _txid"}
+    assert listed() == always | {"db:sent: values, which need --contents"}
+    assert listed("--contents") == always | {"db:sent: 2 rows without a _txid"}
     store.damage("sent", [(3, "amount")])
     status, text, _ = here(["verify", "shop", "--contents"], env)
     assert status == 3 and "db:sent has other values in transaction 2" in text and "skip  db:latest" in text

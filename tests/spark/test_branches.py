@@ -3,6 +3,7 @@
 import importlib
 import json
 import os
+import re
 import subprocess
 import sys
 from dataclasses import replace
@@ -176,12 +177,20 @@ def test_dry_run_uses_the_branch(server, rig, checkout, deployed, tmp_path, kind
     assert run(rig, server, checkout(deployed, kind)) == [200]
 
 
+def test_skipped_recomputation_fails(server, rig, checkout, deployed, tmp_path):
+    run(rig, server, checkout(deployed))
+    run(rig, server, checkout(write_project(tmp_path, fee=7)))
+    remedy = re.findall("`ratchet (verify .*?)`", ratchet(server, "verify p --recompute", 3))
+    assert remedy == ["verify p --recompute --since 2"]
+    assert "ok    recomputed transactions: 1 checked" in ratchet(server, remedy[0])
+
+
 def test_other_commands_use_the_branch(server, rig, checkout, deployed, tmp_path):
     run(rig, server, checkout(deployed))
     assert "ok    recomputed transactions: 1 checked" in ratchet(server, "verify p --recompute")
     checkout(write_project(tmp_path / "data", fee=7))
     assert previewed(server) == [207]
-    assert "recomputation of transaction 1, because the code has changed" in ratchet(server, "verify p --recompute")
+    assert "recomputation of transaction 1, because the code has changed" in ratchet(server, "verify p --recompute", 3)
     nulls = write_project(tmp_path / "nulls", transforms=TRANSFORMS.replace("[price(n)", "[None"))
     assert run(rig, server, checkout(nulls)) == []
     assert "null" in ratchet(server, "release p --dry-run")

@@ -177,7 +177,8 @@ def test_printed_remedies_restore_equal_tables(
         # MariaDB logs whole rows.
         differing = [name for name, each in tables.items() if each.cause and (is_postgres or name != "large")]
         assert reported() == sorted((name, tables[name].cause) for name in differing)
-        assert ratchet("verify", "shop").count(" FROM SOURCE: ") == len(differing)
+        verified = CliRunner().invoke(cli.app, ["verify", "shop"], catch_exceptions=False)
+        assert (verified.exit_code, verified.stdout.count(" FROM SOURCE: ")) == (3, len(differing))
 
         spec = sys.modules[f"{os.environ['RATCHET_PIPELINES']}.shop"].PIPELINE = remedies.spec
         assert remedies.migrate

@@ -25,47 +25,48 @@ def verify(
         bool, typer.Option("--recompute", help="Also reread the records and rerun the transform; needs RATCHET_SPARK.")
     ] = False,
     destinations: Annotated[
-        bool, typer.Option("--destinations", help="Also count the rows of destinations; needs RATCHET_CONNECTIONS.")
-    ] = False,
+        bool,
+        typer.Option("--destinations/--ledger-only", help="Check destinations (the default), or skip them."),
+    ] = True,
     since: Annotated[
         int, typer.Option(help="The first transaction to check; earlier ones are assumed correct.", min=1)
     ] = 1,
     as_json: Annotated[bool, JSON] = False,
-    contents: Annotated[
-        bool, typer.Option("--contents", help="Also compare the values in destinations; implies --destinations.")
-    ] = False,
+    contents: Annotated[bool, typer.Option("--contents", help="Also compare the values in destinations.")] = False,
 ) -> None:
     """Check the sinks against the ledger: history, offset ranges, txids, row counts, checksums and kept records.
 
-    A sink with into= is read from its destination, which needs that connection.
+    Destinations are checked too, which needs their connections.
     The output ends with a list of everything that was not checked.
-    Exits with status 3 if a check finds a fault.
-    A mirrored table that differs from its source is a warning, which does not change the exit status.
+    Exits with status 3 if a check finds a fault, a destination cannot be read, or --recompute skips a transaction.
     """
     from ratchet.operate.replays.advice import after_faults
     from ratchet.operate.verification.destinations import tally
-    from ratchet.operate.verification.gaps import GAPS
+    from ratchet.operate.verification.gaps import AGGREGATES, GAPS
     from ratchet.operate.verification.kept import KEPT, damage_advice
-    from ratchet.operate.verification.omissions import by_options
-    from ratchet.operate.verification.sources import verify_sources
+    from ratchet.operate.verification.omissions import NOT_RECOMPUTED, by_options
+    from ratchet.operate.verification.sources import SOURCES, verify_sources
     from ratchet.operate.verify import verify as run
     from ratchet.spec.loading import load_pipeline
 
+    if contents and not destinations:
+        raise typer.BadParameter("use either --contents or --ledger-only, not both")
     spec = load_pipeline(name)
     with ledger_of_environment() as ledger, progress(f"{spec.name}: verifying") as reporter:
-        checks = run(ledger, spec, since, reporter.at, opener(spec))
-        if destinations or contents:
+        checks = run(ledger, spec, since, reporter.at, opener(spec) if destinations else None)
+        if destinations:
             checks += tally(ledger, spec, opener(spec), since, reporter.at, contents=contents)
         if recompute:
-            checks.append(_recompute(ledger, spec, since, reporter.say))
-        checks += verify_sources(ledger, spec, partial(prompt_offsets, spec), since)
+            checks += _recompute(ledger, spec, since, reporter.say)
+        checks += verify_sources(ledger, spec, partial(prompt_offsets, spec))
         advice = None
-        if not as_json and any(check.faults for check in checks if check.what not in (GAPS, KEPT)):
+        with_own_advice = GAPS, KEPT, AGGREGATES, SOURCES, NOT_RECOMPUTED
+        if not as_json and any(check.faults for check in checks if check.what not in with_own_advice):
             with ledger.snapshot() as conn:
                 advice = after_faults(conn, spec, since, partial(retained_offsets, spec))
         if any(check.faults for check in checks if check.what == KEPT):
             advice = f"{advice or ''} {damage_advice(spec.name)}".lstrip()
-    omitted = by_options(spec, destinations=destinations or contents, recompute=recompute)
+    omitted = by_options(spec, destinations=destinations, recompute=recompute)
     checks[0] = replace(checks[0], unchecked=(*checks[0].unchecked, *omitted))
     if as_json:
         print_json([asdict(check) for check in checks])
@@ -78,9 +79,9 @@ def verify(
 def _print(checks: list[Check], advice: str | None) -> None:
     for check in checks:
         result = "skip" if check.unchecked and not check.checked else "ok"
-        result = "FAULT" if check.faults else "WARN" if check.warnings else result
+        result = "FAULT" if check.faults else result
         typer.echo(f"{result:5} {check.what}: {check.checked:,} checked")
-        for finding in (*check.faults, *check.warnings):
+        for finding in check.faults:
             typer.echo(f"      {finding}")
     if advice:
         typer.echo(f"{advice} docs/reference/checks.md explains each check.")
@@ -89,18 +90,24 @@ def _print(checks: list[Check], advice: str | None) -> None:
         typer.echo(f"      {note}")
 
 
-def _recompute(ledger: Ledger, spec: Pipeline, since: int, report: Callable[[str], None]) -> Check:
+def _recompute(ledger: Ledger, spec: Pipeline, since: int, report: Callable[[str], None]) -> list[Check]:
+    from ratchet.ledger.transactions import read_line
+    from ratchet.operate.verification.omissions import verify_recomputed
     from ratchet.operate.verify import recompute as run
     from ratchet.spark.engine import session_for
     from ratchet.spark.slice import recompute
 
-    connections = servers(spec)
+    connections, skipped = servers(spec), set[int]()
     with session_for(spec, spark_url(), connections.kafka, preview=True) as session:
-        return run(
+        check = run(
             ledger,
             spec,
             lambda works: recompute(session, spec, works, connections),
             since,
             report,
             connections.endpoints,
+            skipped.update,
         )
+    with ledger.snapshot() as conn:
+        line = read_line(conn, spec.name)
+    return [check, *verify_recomputed(spec.name, skipped, line.head if line else 0)]

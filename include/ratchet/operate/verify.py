@@ -55,7 +55,7 @@ _RECOMPUTED_AT_ONCE = 100
 
 
 def verify(
-    ledger: Ledger, spec: Pipeline, since: int = 1, say: Say = lambda _: None, opens: Open = no_connections
+    ledger: Ledger, spec: Pipeline, since: int = 1, say: Say = lambda _: None, opens: Open | None = no_connections
 ) -> list[Check]:
     """Hold a pipeline's history, ranges, sinks and dead letters against the ledger, in one snapshot.
 
@@ -64,7 +64,7 @@ def verify(
     3. Txids: every row of a sink carries one that is committed.
     4. Append and dead letters: for each transaction, the rows and the checksum that its slices voted for.
     5. Keyed sinks: each delta is the one that was applied, and the state is the fold of the deltas.
-    6. Direct sinks, after the snapshot: the same as 3 and 4 in the destination, which `opens` opens.
+    6. Direct sinks, after the snapshot: the same as 3 and 4 in the destination, which `opens` opens, if given.
 
     Of transactions before `since`, and of those that are pruned, nothing is looked at; the first check says so. What
     follows them is held against their last commit's hash and where their ranges end. `say` is told of progress. Deltas
@@ -104,6 +104,8 @@ def verify(
         checks += verify_gaps(conn, spec)
         # Last, so that a delivery that was in progress has had time to finish.
         checks[place:place] = _destinations(ledger, conn, spec, line, since)
+    if opens is None:
+        return checks
     direct = (sink for sink in sinks_of(spec) if sink.is_direct)
     return [*checks, *(verify_direct(ledger, spec, sink, opens, since, say) for sink in direct)]
 
@@ -155,18 +157,19 @@ def recompute(
     since: int = 1,
     say: Say = lambda _: None,
     endpoints: Mapping[str, Endpoint] | None = None,
+    on_skip: Callable[[set[int]], None] = lambda _: None,
 ) -> Check:
     """Hold what Kafka and today's transform give against what was committed, transaction by transaction.
 
     `run` reads and transforms the slices of one once more and gives {sink: (rows, checksum)}. `since` is the first
     txid. What was committed with other code, what is merged into a base, what has expired or was erased, and what Kafka
-    no longer has, or has compacted, cannot be recomputed, which is no fault.
+    no longer has, or has compacted, cannot be recomputed. `on_skip` receives those txids.
     """
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
     faults = Faults()
     checked = 0
-    omitted = defaultdict[str, set[int]](set)
+    omitted, gaps = defaultdict[str, set[int]](set), defaultdict[str, set[int]](set)
     since = max(since, line.pruned + 1 if line else 1)
     for first in range(since, line.last_txid + 1 if line else since, _RECOMPUTED_AT_ONCE):
         span = first, first + _RECOMPUTED_AT_ONCE - 1
@@ -229,7 +232,7 @@ def recompute(
             for name, there in kept.items():
                 anew = given.get(name, NOTHING)
                 if parts[0].txid in missing.get(name, ()):
-                    omitted[f"{name} has a gap"].add(parts[0].txid)
+                    gaps[f"{name} has a gap"].add(parts[0].txid)
                 elif spec.source.compacted and anew[0] < there[0] and not any(each.kept for each in work):
                     # Of a key's records in a range the last one goes last, so what is left of a delta is as it was.
                     say(f"{where}: {name} not recomputed: compaction has removed some of its records")
@@ -237,6 +240,9 @@ def recompute(
                 elif anew != there:
                     has = f"{name} has {counted(there[0], 'row')} with checksum {there[1]}"
                     faults.add(f"{where}: {has}, recomputed {anew[0]:,} with {anew[1]}{older}")
+    # A gap has no rows that could be wrong.
+    on_skip(set[int]().union(*omitted.values()))
+    omitted.update(gaps)
     unchecked = (f"the recomputation of {transactions_named(txids)}, because {why}" for why, txids in omitted.items())
     return Check("recomputed transactions", checked, tuple(faults.lines), tuple(unchecked))
 

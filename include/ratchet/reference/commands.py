@@ -81,7 +81,7 @@ def _syntax(param: Any) -> str:
     if isinstance(param, TyperArgument):
         return param.metavar or str(param.name).upper()
     value = param.metavar or _PLACEHOLDERS.get(param.type_descriptor.annotation, "TEXT")
-    return param.opts[0] if param.is_flag else f"{param.opts[0]} {value}"
+    return " / ".join([param.opts[0], *param.secondary_opts]) if param.is_flag else f"{param.opts[0]} {value}"
 
 
 def _default(param: Any) -> str:

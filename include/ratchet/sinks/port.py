@@ -182,8 +182,6 @@ class Check:
     faults: tuple[str, ...]
     unchecked: tuple[str, ...] = ()
     """The parts that were left out, each with its reason."""
-    warnings: tuple[str, ...] = ()
-    """Findings that are no faults, because the sinks still match the ledger."""
 
 
 class Sink(DeclaredSink, ABC, frozen=True):

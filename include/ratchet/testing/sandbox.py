@@ -184,7 +184,7 @@ class Sandbox:
         optimize(self._ledger, self.spec, self._open)
 
     def verify(self) -> list[str]:
-        """Return the faults that `ratchet verify` would report."""
+        """Return the faults that `ratchet verify` finds in the sinks, without comparing their copies or sources."""
         return [fault for check in verify(self._ledger, self.spec, opens=self._open) for fault in check.faults]
 
     def drift(self) -> tuple[Drift, ...]:

@@ -141,5 +141,5 @@ def test_year_of_flights(project, registry):
     deploy(flights, 1609, latest=True)
     flights.correct(*MARCH)
     check(flights, frame, 1609, latest=True)
-    flights.ratchet("verify flights --recompute")
+    flights.ratchet("verify flights --recompute --ledger-only")
     assert "2013-01-01" in flights.ratchet("status flights")

@@ -1,4 +1,4 @@
-"""`ratchet verify --destinations` compares the rows in destinations with the ledger."""
+"""`ratchet verify` compares the rows in destinations with the ledger."""
 
 from __future__ import annotations
 
@@ -105,13 +105,14 @@ def test_concurrent_delivery_is_counted(ledger, log, elsewhere, monkeypatch, onl
 
 
 @pytest.mark.slow
-def test_busy_destination_is_reported_unchecked(ledger, log, elsewhere, monkeypatch, only_counts):
+def test_busy_destination_is_a_fault(ledger, log, elsewhere, monkeypatch, only_counts):
     sent(ledger, elsewhere, log, "a")
     count, runs = Outside.counted, iter("bcdefgh")
     monkeypatch.setattr(Outside, "counted", lambda self: (count(self), sent(ledger, elsewhere, log, next(runs)))[0])
     monkeypatch.setattr("ratchet.operate.verification.pinning.WAIT_SECONDS", 0)
     said = f"{ADDRESS}: its commit marker kept changing"
-    assert counted(ledger, SENT, elsewhere.opens) == {said: (0, [])}
+    fault = f"{ADDRESS} could not be compared. Repeat the check when its deliveries have caught up."
+    assert counted(ledger, SENT, elsewhere.opens) == {said: (0, [fault])}
 
 
 @pytest.fixture(params=["lake", "files", "iceberg"])
@@ -149,18 +150,22 @@ def test_every_file_format_is_counted(kept):
 
 
 @pytest.mark.slow
-def test_command_counts_only_on_request(ledger: Ledger, log, elsewhere: Elsewhere):
+def test_command_counts_by_default(ledger: Ledger, log, elsewhere: Elsewhere):
     sent(ledger, elsewhere, log, "a")
     env = {
         "RATCHET_LEDGER_URL": ledger.url,
         "RATCHET_PIPELINES": "tests.ledger.destinations.pipelines",
         "RATCHET_CONNECTIONS": f'{{"warehouse": {{"url": "{elsewhere.url}"}}}}',
     }
-    done = here(["verify", "line", "--destinations"], env)
+    done = here(["verify", "line"], env)
     assert done[0] == 0 and f"ok    {ADDRESS}: rows of transactions 1 to 1: 20 checked" in done[1]
-    assert f"{ADDRESS}: all rows, because --destinations was not given" in here(["verify", "line"], env)[1]
+    without_connection = env | {"RATCHET_CONNECTIONS": "{}"}
+    assert here(["verify", "line"], without_connection)[0] == 3
+    done = here(["verify", "line", "--ledger-only"], without_connection)
+    assert done[0] == 0 and f"{ADDRESS}: all rows, because --ledger-only was given" in done[1]
+    assert here(["verify", "line", "--ledger-only", "--contents"], env)[0] == 2
     elsewhere.ask("delete from copied")
-    done = here(["verify", "line", "--destinations"], env)
+    done = here(["verify", "line"], env)
     assert done[0] == 3 and f"{ADDRESS} has 0 rows of transaction 1, but the ledger has 20 committed" in done[1]
 
 

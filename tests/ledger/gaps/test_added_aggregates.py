@@ -29,7 +29,8 @@ def test_added_sum_is_incomplete_until_it_is_replayed(postgres, monkeypatch):
             (status,) = answer("status", here(["status", "shop", "--json"], {})[1])
             code, verified, _ = here(["verify", "shop"], {})
             lines = [line.strip() for line in status["said"] if "INCOMPLETE" in line]
-            assert code == 0 and lines == [line.strip() for line in verified.splitlines() if "INCOMPLETE" in line]
+            assert code == (3 if lines else 0)
+            assert lines == [line.strip() for line in verified.splitlines() if "INCOMPLETE" in line]
             assert len(lines) == len(status["partial_aggregates"])
             return {name: each["txids"] for each in status["partial_aggregates"] for name in each["columns"]}
 

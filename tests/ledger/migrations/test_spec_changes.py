@@ -82,9 +82,10 @@ def test_added_columns_aggregates_and_indexes(ledger, log):
             for sink in ("rows", "totals", "latest")
         ),
     ]
-    assert faults(ledger, WIDER) == []
+    (partial,) = faults(ledger, WIDER)
+    assert partial.startswith("INCOMPLETE: sink totals") and "c_min" in partial
     one(ledger, log, WIDER, "b", wider_rows)
-    assert faults(ledger, WIDER) == []
+    assert faults(ledger, WIDER) == [partial]
     with ledger.begin() as conn:
         assert set(conn.execute(text("select b, _txid from rows"))) == {(None, 1), ("x", 2)}
         # The new columns come behind those that readers know.

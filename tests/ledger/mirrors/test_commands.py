@@ -29,24 +29,27 @@ def ratchet(table, monkeypatch):
         for name in ("prompt_offsets", "retained_offsets"):
             monkeypatch.setattr(f"ratchet.commands.{command}.{name}", table.box._topic)
 
-    def run(command, *options):
+    def run(command, *options, status=0):
         result = CliRunner().invoke(cli.app, [command, "shop", *options], catch_exceptions=False)
-        assert result.exit_code == 0, result.output
+        assert result.exit_code == status, result.output
         return result.stdout
 
     return run
 
 
-def test_verify_warns_of_certain_and_possible_differences(table, ratchet):
+def test_verify_fails_for_a_certain_difference(table, ratchet):
     assert "skip  source changes: 0 checked" in ratchet("verify")
     table.box.commit(table.snapshot({1: 1, 2: 2}))
     assert "ok    source changes: 1 checked" in ratchet("verify")
-    table.box.commit([*table.snapshot({1: 1}), table.event("t")])
-    certain, possible = warnings = json.loads(ratchet("verify", "--json"))[-1]["warnings"]
+    table.box.commit(table.snapshot({1: 1}))
+    assert "MAY DIFFER FROM SOURCE" in ratchet("verify").partition("Not checked:")[2]
+    table.box.commit([table.event("t")])
+    check = json.loads(ratchet("verify", "--json", status=3))[-1]
+    certain, possible = differences = [*check["faults"], *check["unchecked"]]
     assert re.match("DIFFERS FROM SOURCE: sink things.*truncated", certain)
     assert re.match("MAY DIFFER FROM SOURCE: sink things.*missed deletions", possible)
-    output, status = ratchet("verify", "--since", "2"), ratchet("status")
-    assert "WARN  source changes" in output and all(each in output and each in status for each in warnings)
+    output, status = ratchet("verify", "--since", "2", status=3), ratchet("status")
+    assert "FAULT source changes" in output and all(each in output and each in status for each in differences)
 
 
 def test_status_names_the_release_that_ends_a_reload(table, ratchet):

@@ -323,7 +323,7 @@ def test_recompute_with_added_or_removed_sum(sandbox, order):
     box.query("alter table totals drop if exists fee_sum, drop if exists _fee_n")
     box.query("alter table copied drop if exists fee_sum")
     box.deploy(spec(new))
-    assert astuple(recomputed(box))[1:] == (1, (), (), ())
+    assert astuple(recomputed(box))[1:] == (1, (), ())
     box.replay(1, [sale("a", "x", 2)])
     assert rows(box, "copied") == [("x", 2, 1)]
 
@@ -346,7 +346,7 @@ def test_recomputed_totals_are_reported_until_each_destination_has_them(sandbox,
 
     def reported():
         env = {"RATCHET_LEDGER_URL": box.url}
-        status, (code, check) = here(["status", "sales"], env)[1], here(["verify", "sales"], env)[:2]
+        status, (code, check) = here(["status", "sales"], env)[1], here(["verify", "sales", "--ledger-only"], env)[:2]
         assert code == (3 if remedies(check) else 0)
         assert remedies(status) == remedies(check) == remedies(lines_of(migrate(box.url, [box.spec])))
         assert remedies(idle_run_error()) == remedies(status)
@@ -361,7 +361,7 @@ def test_recomputed_totals_are_reported_until_each_destination_has_them(sandbox,
         attach(box._ledger, box.spec, second, How.ON, "a test", "me", box._open)
         assert reported() == [second] and rows(box, "copied") == [("x", 1, 1)]
         rebuilt, stale = tally(box._ledger, box.spec, box._open, contents=True)
-        assert astuple(rebuilt)[1:] == (1, (), (), ()) and stale.unchecked
+        assert astuple(rebuilt)[1:] == (1, (), ()) and stale.unchecked
     box.replay(1)
     assert reported() == [] and rows(box, "second", "fee_sum") == [(Decimal("0.5"),)]
 

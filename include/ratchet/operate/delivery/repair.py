@@ -66,4 +66,4 @@ def lines_of(result: Repaired) -> list[str]:
         parts += [f"{table.files:,} data file{'s' if table.files > 1 else ''}"] if table.files else []
         outcome = f"{'would correct' if result.dry_run else 'corrected'} {' and '.join(parts)}"
         lines.append(f"{table.destination}: {outcome if parts else 'the log needs no correction'}")
-    return [*lines, f"Rows were not checked. Run `ratchet verify {result.pipeline} --destinations` to find duplicates."]
+    return [*lines, f"Rows were not checked. Run `ratchet verify {result.pipeline}` to find duplicates."]

@@ -1,4 +1,4 @@
-"""`verify --destinations`: compares each transaction's rows in the destinations with those that were committed."""
+"""The part of `verify` that compares each transaction's rows in the destinations with those that were committed."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ratchet.ledger.work import counted
 from ratchet.operate.delivery.direct_sinks import transactions_named
 from ratchet.operate.verification.allowance import Allowance, allowance_of
 from ratchet.operate.verification.contents import Contents
-from ratchet.operate.verification.pinning import NotComparable, Pinned, pin
+from ratchet.operate.verification.pinning import NotComparable, Pinned, Unsettled, pin
 from ratchet.operate.verification.reading import changed_after, foreign_rows, reading
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.protocol.revisions.applied import voted
@@ -36,7 +36,7 @@ def tally(
 ) -> Iterator[Check]:
     """Check each destination's marker and row counts from transaction `since` on, and with `contents` its values.
 
-    A keyed row belongs to the transaction that last changed it. A destination that does not answer is a fault.
+    A keyed row belongs to the transaction that last changed it. An unreachable or unsettled destination is a fault.
     """
     with ledger.snapshot() as conn:
         known = steps.destinations_of(conn, spec.name)
@@ -64,7 +64,9 @@ def tally(
             yield check
         except NotComparable as reason:
             part = "the commit marker" if destination.direct else "all rows"
-            yield Check(f"{address}: {reason}", 0, (), (f"{address}: {part}, because {reason}",))
+            fault = f"{address} could not be compared. Repeat the check when its deliveries have caught up."
+            faults = (fault,) if isinstance(reason, Unsettled) else ()
+            yield Check(f"{address}: {reason}", 0, faults, (f"{address}: {part}, because {reason}",))
         except RatchetError as error:
             yield Check(f"{address}: rows", 0, (str(error),), (f"{address}: all rows, because of the fault",))
 

@@ -13,12 +13,13 @@ from ratchet.sinks.port import Check
 from ratchet.spec.pipeline import Pipeline
 
 GAPS = "gaps"
+AGGREGATES = "added aggregates"
 
 
 def verify_gaps(conn: Connection, spec: Pipeline) -> Iterator[Check]:
-    """List the gaps and partial aggregates, if there are any. A partly filled keyed sink is a fault."""
+    """List any gaps and partial aggregates. The latter and partly filled keyed sinks are faults."""
     if partial := partial_aggregates(conn, spec):
-        yield Check("added aggregates", len(partial), (), (), tuple(each.describe(spec.name) for each in partial))
+        yield Check(AGGREGATES, len(partial), tuple(each.describe(spec.name) for each in partial))
     # Undelivered totals are a fault of the check of destinations.
     if reports := [each for each in gaps.of_spec(conn, spec) if each.cause is not GapCause.RECOMPUTED]:
         faults = tuple(each.describe() for each in reports if each.wrong)

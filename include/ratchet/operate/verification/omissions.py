@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from sqlalchemy import Connection, func, select
 
 from ratchet.ledger import steps
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
+from ratchet.ledger.work import counted
 from ratchet.protocol.mirrors import mirrors_of
 from ratchet.protocol.revisions.applied import are_applied
 from ratchet.sinks import retention
 from ratchet.sinks.lookup import all_sinks_of
+from ratchet.sinks.port import Check
 from ratchet.spec.pipeline import Pipeline
+
+NOT_RECOMPUTED = "completeness of --recompute"
 
 
 def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Iterator[str]:
@@ -47,7 +51,19 @@ def by_options(spec: Pipeline, *, destinations: bool, recompute: bool) -> Iterat
     """Describe the checks that were not requested."""
     for sink in () if destinations else spec.sinks:
         for destination in sink.destinations:
-            part = "the commit marker" if sink.is_direct else "all rows"
-            yield f"{destination.address}: {part}, because --destinations was not given"
+            yield f"{destination.address}: all rows, because --ledger-only was given"
     if not recompute:
         yield "the records in Kafka and the transform's results, because --recompute was not given"
+
+
+def verify_recomputed(pipeline: str, skipped: Collection[int], head: int) -> Iterator[Check]:
+    """Yield a fault if `--recompute` has skipped transactions in whole or in part."""
+    if not skipped:
+        return
+    fault = (
+        f"{counted(len(skipped), 'transaction')} could not be recomputed, for the reasons under 'Not checked'. "
+        f"If the code has changed, run `ratchet replay {pipeline} --stale --reason …` or verify with the earlier code."
+    )
+    if max(skipped) < head:
+        fault += f" To check the later ones, run `ratchet verify {pipeline} --recompute --since {max(skipped) + 1}`."
+    yield Check(NOT_RECOMPUTED, len(skipped), (fault,))

@@ -35,6 +35,10 @@ class NotComparable(Exception):
     """The destination's rows cannot be compared. The message gives the reason."""
 
 
+class Unsettled(NotComparable):
+    """The destination and the ledger did not reach comparable versions in time."""
+
+
 @dataclass(frozen=True)
 class Pinned:
     """A version of a destination, and the ledger at the same commit or a later one."""
@@ -76,7 +80,7 @@ def pin(ledger: Ledger, client: Outside, sink: Sink, destination: DestinationRow
                     return
                 reason = "it has undelivered commits, and the sink's earlier state is no longer known"
             if monotonic() >= deadline or current.refusal is not None:
-                raise NotComparable(reason)
+                raise Unsettled(reason)
             destination = current
             sleep(_POLL_SECONDS)
 
