@@ -15,13 +15,18 @@ from tests.answers import answer
 from tests.ledger.running import here
 
 pytestmark = pytest.mark.slow
-IMPORTS = "from ratchet import Accumulate, Json, KafkaTopic, Pipeline, Sql, Topic, Upsert\n"
+IMPORTS = "from ratchet import Accumulate, Append, Arrivals, Files, Json, KafkaTopic, Pipeline, Topic, Upsert\n"
 SPECS = {
     "latest": """PIPELINE = Pipeline(
     name="latest",
     source=Topic("t", key="id bigint not null", value=Json("amount int"), tombstones="delete"),
-    transform=Sql(latest="select id, amount from records where amount > 0"),
     sinks=[Upsert("latest", key="id bigint not null", columns="amount int", to=KafkaTopic("changes"))],
+)""",
+    "files": """PIPELINE = Pipeline(
+    name="files",
+    source=Topic("t", value=Json("amount int")),
+    sinks=[Append("files", columns="amount int", into=Files("/lake/files"))],
+    runs=Arrivals(),
 )""",
     "total": """PIPELINE = Pipeline(
     name="total", source=Topic("changes", value=Json("amount int")), sinks=[Accumulate("total", max="amount int")]
@@ -48,8 +53,8 @@ def text_of(markdown):
     return "".join(token.content for token in tokens), {token.type for token in tokens}
 
 
-@pytest.mark.parametrize(("name", "problem"), [("latest", "filters on amount")])
-def test_same_warnings_everywhere(package, ledger_url, name, problem):
+def test_same_warnings_everywhere(package, ledger_url):
+    name, problem = "files", "one file per transaction"
     env = {"RATCHET_LEDGER_URL": ledger_url, "RATCHET_KAFKA": "", "RATCHET_SPARK": "", "RATCHET_AIRFLOW_URL": ""}
     prefix = f"warning: {name}: "
     (warning,) = (each.removeprefix(prefix) for each in here(["validate"], env)[2].splitlines() if prefix in each)

@@ -4,37 +4,9 @@ import json
 
 import pytest
 
-from ratchet import Debezium, Json, Pipeline, Sql, Topic, Upsert
 from ratchet.airflow import connections
-from ratchet.operate.project.spec_warnings import warnings_of
 from ratchet.values.ignored_settings import WARNINGS
 from tests.ledger.running import here
-
-SOURCES = {
-    "tombstones": Topic("t", key=Json("id bigint"), value=Json("amount int"), tombstones="delete"),
-    "debezium": Topic("t", key=Json("id bigint"), value=Debezium("amount int")),
-    "no deletions": Topic("t", key=Json("id bigint"), value=Json("amount int")),
-}
-
-
-@pytest.mark.parametrize("source", SOURCES)
-@pytest.mark.parametrize(
-    ("clause", "drops_deletions"),
-    [
-        ("where amount > 0", True),
-        ("r where id > 0 and abs(r.`AMOUNT`) > 0 -- _deleted", True),
-        ("where string(amount) <> '_deleted'", True),
-        ("where _deleted or (amount > 0)", False),
-        ("where not _deleted and (amount > 0)", False),
-        ("where id > 0 and _partition = 1", False),
-        ("", False),
-    ],
-)
-def test_filters_that_drop_deletions(source, clause, drops_deletions):
-    transform = Sql(latest=f"select id, amount from records {clause}")  # noqa: S608
-    sink = Upsert("latest", key="id bigint", columns="amount int")
-    warnings = warnings_of(Pipeline(name="p", source=SOURCES[source], transform=transform, sinks=[sink]))
-    assert ["filters on amount" in each for each in warnings] == [True] * (drops_deletions and source != "no deletions")
 
 
 @pytest.mark.parametrize(("chosen", "is_hidden"), [("make('a')", True), ("PIPELINES[0]", False), ("None", False)])
