@@ -119,6 +119,7 @@ class Envelope:
     - `place_of` maps a partition to its topic and Kafka partition.
     - `was_committed` disables the topic's limits.
     - `repeat_value` fills `_record.value` in every row of a record instead of only the first.
+    - `mirrored` is passed to the value's decoder.
     """
 
     def __init__(
@@ -134,6 +135,7 @@ class Envelope:
         place_of: Callable[[int], tuple[str, int]] | None = None,
         was_committed: bool = False,
         repeat_value: bool = True,
+        mirrored: bool = False,
     ):
         self._checks = None if was_committed else LimitChecks(topic, place_of or (lambda number: (topic.title, number)))
         self._repeat_value = repeat_value
@@ -144,7 +146,8 @@ class Envelope:
         )
         max_rows = None if was_committed else topic.limits.rows_per_record
         self._drift = DriftDetector(topic, private=private)
-        self._decoder = TopicDecoder(topic.value, replace(use, max_rows=max_rows, watch=self._drift.watch), topics_of)
+        value_use = replace(use, max_rows=max_rows, watch=self._drift.watch, mirrored=mirrored)
+        self._decoder = TopicDecoder(topic.value, value_use, topics_of)
         self._tombstones = topic.tombstones
         self._deletes, self._by_format = topic.deletes, topic.value.deletes
         self._columns = topic.columns
@@ -352,6 +355,12 @@ class Envelope:
             errors |= {**missing, **found.errors}
             cut += found.cut
         return _PerRecord(arrays, errors, cut=cut)
+
+
+def row_types(topic: Topic) -> dict[str, pa.DataType]:
+    """Return the columns of `Opened.rows`."""
+    deleted = {"_deleted": pa.bool_()} if topic.deletes else {}
+    return {**{c.name: arrow_type(c.type) for c in topic.columns}, **HIDDEN, **deleted}
 
 
 def needs_value_in_every_row(spec: Pipeline) -> bool:

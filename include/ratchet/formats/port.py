@@ -79,6 +79,8 @@ class Use:
     """If set, the only fields of a key that may be undeclared."""
     watch: Callable[[Decoder, DeclaredFormat], Decoder] | None = None
     """Wraps the innermost decoder, to detect schema drift."""
+    mirrored: bool = False
+    """Whether the sinks apply a connector's unchanged values and truncations, which are otherwise errors."""
 
     def endpoint(self, connection: str) -> Endpoint:
         """Return the endpoint of a connection. Raises SettingsError if it was not provided."""

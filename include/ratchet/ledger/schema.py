@@ -549,6 +549,11 @@ targets = Table(
         nullable=False,
         comment="what its deltas mean: kind, key, order, measures; [[old, new]] of columns that were renamed",
     ),
+    Column(
+        "changes",
+        JSONB,
+        comment="null unless its deltas have unchanged values or a truncation; the txid and offset of the last one",
+    ),
     comment="whose the table of a sink is: of two lines in one table the same txid would mean two things",
 )
 

@@ -20,7 +20,7 @@ from ratchet.spec.pipeline import Pipeline
 
 
 def accept(ledger: Ledger, spec: Pipeline, reason: str, who: str, *, dry_run: bool = False) -> Outcome | None:
-    """Let the first such transaction commit its rejected changes as dead letters, under the deployed code only.
+    """Let the first such transaction commit without the changes that cannot be applied, under the deployed code only.
 
     Returns None if rejected changes have stopped no transaction.
     """
@@ -35,8 +35,8 @@ def accept(ledger: Ledger, spec: Pipeline, reason: str, who: str, *, dry_run: bo
                 detail = {"why": reason, "accepted": row.reason, "code_hash": spec.code_hash}
                 history.record(conn, row, who=who, move=ACCEPTED, detail=detail)
                 message = (
-                    f"{'would accept' if dry_run else 'accepted'} that the rejected changes of {row} become dead "
-                    f"letters in the next run. Their rows stay out of date until they are released or sent again"
+                    f"{'would accept' if dry_run else 'accepted'} that the next run commits {row} without the "
+                    f"changes that cannot be applied. `ratchet status {spec.name}` then lists the tables to repair"
                 )
                 return Outcome(
                     Move.ACCEPT_LOSS, spec.name, (), line.head, pause=line.pause, accepted=message, dry_run=dry_run

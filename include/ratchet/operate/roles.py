@@ -53,7 +53,7 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "prunes": ("SELECT",),
     "identity": ("SELECT",),
     "legal_moves": ("SELECT",),
-    "targets": ("SELECT",),
+    "targets": ("SELECT", "UPDATE"),
     "alembic_version": ("SELECT",),
 }
 """What the pipelines may do with the other tables of the ledger."""

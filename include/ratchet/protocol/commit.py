@@ -21,6 +21,7 @@ from ratchet.errors import (
     OtherCode,
     RatchetError,
     Refused,
+    UnappliedChange,
 )
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
@@ -39,7 +40,7 @@ from ratchet.ledger.transactions import (
 )
 from ratchet.ledger.work import Claim, clause, counted, turn_of
 from ratchet.logs import get_logger, progress_step
-from ratchet.protocol import direct, mirrors, orphans, renamed_fields, sink_gaps
+from ratchet.protocol import direct, orphans, renamed_fields, sink_gaps
 from ratchet.protocol.committers import Committers
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
 from ratchet.protocol.direct import Logs
@@ -51,6 +52,7 @@ from ratchet.protocol.kept import erasures
 from ratchet.protocol.revisions import repair
 from ratchet.protocol.revisions.applied import newest_applied
 from ratchet.protocol.revisions.eligibility import Eligibility
+from ratchet.protocol.source_changes import SourceChanges
 from ratchet.protocol.times import cutoffs
 from ratchet.protocol.turns import waits_for
 from ratchet.sinks import stage
@@ -280,7 +282,8 @@ def advance(conn: Connection, spec: Pipeline, line: Line, by: Transaction | None
                 why = str(failure.__cause__)
                 if is_own:
                     # Step 6
-                    move(conn, row, State.ABORTED, who=row.run_id, why=why, reason=why)
+                    code = {"code": UnappliedChange.code} if isinstance(failure.__cause__, UnappliedChange) else None
+                    move(conn, row, State.ABORTED, who=row.run_id, why=why, detail=code, reason=why)
                 return Advanced(tuple(done), row.txid, why)
             except DBAPIError as error:
                 # What PostgreSQL cannot do now for another's commit must not undo this one.
@@ -377,8 +380,9 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
     applied: dict[str, Applied] = {}
     with failing(spec, "fields"):
         renamed_fields.check(conn, line, row)
-    committers = Committers(conn, spec, row)
+    committers, source = Committers(conn, spec, row), SourceChanges(conn, spec, line, row)
     for sink, of in deltas(conn, spec, line, row):
+        of = source.prepare(sink, of)
         with (
             progress_step(f"merging sink {sink.name!r}"),
             failing(spec, sink.name),
@@ -386,6 +390,7 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
         ):
             committers.watch(sink, of)
             applied[sink.name] = sink.fold(conn, of)
+            source.check(sink, row.txid)
     calls = committers.run()
     check_constraints(conn, spec)
     decide(
@@ -397,7 +402,7 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
         calls,
     )
     sink_gaps.track(conn, spec, line)
-    mirrors.record_commit(conn, spec, line, row)
+    source.record()
     cutoffs.record_commit(conn, spec, line, row, row)
 
 
@@ -478,13 +483,14 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     if awaited and steps.behind(conn, before):
         raise _IsBehind
     replaced: list[tuple[Sink, Delta, Touched | Taken | None]] = []
-    committers = Committers(conn, spec, row)
+    committers, source = Committers(conn, spec, row), SourceChanges(conn, spec, before, row)
     applied: dict[str, Applied] = {}
     for sink, of in deltas(conn, spec, before, row):
         if repaired:
             if sink.name in repaired:
                 applied[sink.name] = repair.apply(conn, row, sink, of) | measured(conn, row, sink, of)
             continue
+        of = of if sink.name in skipped else source.prepare(sink, of)
         with progress_step(f"replacing the rows of sink {sink.name!r}"), failing(spec, sink.name):
             committers.watch(sink, of)
             if sink.name not in skipped:
@@ -518,6 +524,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         ):
             committers.before_refold(sink, left)
             applied[sink.name] = sink.refold(conn, of, left, line.head) | measured(conn, now, sink, of)
+            source.check(sink, line.head)
     calls = {} if repaired else committers.run()
     check_constraints(conn, spec)
     decide(conn, now, applied, started, "replays and releases commit as soon as they are prepared", calls)
@@ -528,8 +535,8 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     if not repaired:
         cutoffs.record_commit(conn, spec, line, now, original, contenders)
         sink_gaps.record_revision(conn, spec, line, now, applied)
+        source.record()
     if not repaired and now.releases is None:
-        mirrors.record_commit(conn, spec, line, now)
         if record_erasures.mark_replayed(conn, spec.name, row.txid):
             sink_gaps.record_missed(conn, spec, line, now)
     notify(conn, spec.name)

@@ -11,7 +11,9 @@ from sqlalchemy.dialects.postgresql import insert
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import sightings, slices
 from ratchet.protocol.offsets import sink_starts
+from ratchet.sinks import change_table
 from ratchet.sinks.upsert import Upsert
+from ratchet.spec.change_streams import is_from_connector
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic
 from ratchet.values.sightings import Kind, Sightings, Sign, Span, add, from_json, to_json
@@ -30,9 +32,9 @@ class History(NamedTuple):
 def mirrors_of(spec: Pipeline) -> Iterator[tuple[Topic, Upsert]]:
     """Yield the sinks that have one row for each row of a connector's source table."""
     for route in spec.routes or [spec]:
-        for sink in route.sinks if route.source.value.kind in ("debezium", "kafka_connect") else ():
+        for sink in route.sinks if is_from_connector(route.source) else ():
             if isinstance(sink, Upsert) and (route.transform is None or sink.mirrors_keys_of(route.source)):
-                yield route.source, sink
+                yield route.source, change_table.working(sink)
 
 
 def read(conn: Connection, pipeline: str, sinks: Collection[str] | None = None) -> dict[str, History]:
@@ -42,24 +44,38 @@ def read(conn: Connection, pipeline: str, sinks: Collection[str] | None = None) 
     return {row.sink: History(from_json(row.signs), row.is_complete) for row in rows}
 
 
-def record_commit(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> None:
-    """Move the sightings of a transaction or revision from its votes to its sinks. Needs the pipeline's lock."""
+def take_voted(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> dict[str, Sightings]:
+    """Remove the sightings of a transaction or revision from its votes, and return them by sink."""
     mirrors = list(mirrors_of(spec))
     by_topic = _take_voted(conn, line, row) if mirrors else {}
     if not by_topic:
-        return
+        return {}
     new: dict[str, Sightings] = {}
     starts = sink_starts.for_transaction(conn, spec, row.txid)
     for source, sink in mirrors:
         for topic in by_topic.keys() & source.names if spec.routes else by_topic:
             add(new.setdefault(sink.name, {}), _since(starts.get(sink.name, {}), by_topic[topic]))
-    stored, values = read(conn, spec.name, list(new)), list[dict[str, object]]()
-    for sink in (sink for _, sink in mirrors if new.get(sink.name)):
-        signs, is_complete = stored.get(sink.name) or ({}, _starts_with(conn, sink, row.txid))
-        add(signs, new[sink.name])
-        values.append({"sink": sink.name, "signs": to_json(_recent(signs)), "is_complete": is_complete})
+    return {name: signs for name, signs in new.items() if signs}
+
+
+def extended(conn: Connection, spec: Pipeline, row: Transaction, new: Mapping[str, Sightings]) -> dict[str, History]:
+    """Return the histories of the sinks that have new sightings, including those."""
+    histories = read(conn, spec.name, list(new)) if new else {}
+    for sink in (sink for _, sink in mirrors_of(spec) if sink.name in new):
+        if sink.name not in histories:
+            histories[sink.name] = History({}, _starts_with(conn, sink, row.txid))
+        add(histories[sink.name].signs, {sign: at for sign, at in new[sink.name].items() if sign.kind != Kind.CLEARING})
+    return histories
+
+
+def store(conn: Connection, pipeline: str, histories: Mapping[str, History]) -> None:
+    """The caller holds the pipeline's lock."""
+    values = [
+        {"sink": name, "signs": to_json(_recent(signs)), "is_complete": is_complete}
+        for name, (signs, is_complete) in histories.items()
+    ]
     if values:
-        statement = insert(sightings).values(pipeline=spec.name)
+        statement = insert(sightings).values(pipeline=pipeline)
         changes = {"signs": statement.excluded.signs}
         conn.execute(statement.on_conflict_do_update(index_elements=["pipeline", "sink"], set_=changes), values)
 

@@ -24,7 +24,9 @@ from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.values.remedies import remedy_for
 
 ACCEPTED = "accept-rejected"
-"""The event by which an operator lets a transaction's rejected changes commit as dead letters."""
+"""The event by which an operator lets a transaction commit although its changes cannot all be applied."""
+
+_IDENTITY = ["_partition", "_key", "_offset"]
 
 Key = tuple[int, bytes | None]
 """A partition and a Kafka key."""
@@ -32,6 +34,8 @@ Batches = Iterable[Any]
 """Arrow batches with `source.port.SCHEMA`."""
 Reader = Callable[[Sequence[OffsetRange], Callable[[Batches], dict[Key, int]]], dict[Key, int]]
 """Passes the records of some ranges to a function, and returns its result."""
+Decoder = Callable[[Any], Batches]
+"""Yields the rows of a batch that replace their keys whole, with `_partition`, `_key` and `_offset`."""
 
 
 class _Letter(NamedTuple):
@@ -42,7 +46,7 @@ class _Letter(NamedTuple):
     is_tombstone: bool
 
 
-def check(spec: Pipeline, work: SliceWork, written: SinkVote, read: Reader) -> None:
+def check(spec: Pipeline, work: SliceWork, written: SinkVote, read: Reader, decode: Decoder) -> None:
     """Raise UnappliedChange for a slice's rejected change, unless a later record of the transaction replaces its key.
 
     `written` names the slice's dead letters. Replays are left to the check for losses, since their letters are known.
@@ -54,7 +58,7 @@ def check(spec: Pipeline, work: SliceWork, written: SinkVote, read: Reader) -> N
     if not any(sinks.values()):
         return
     with Ledger(work.ledger_url) as ledger, ledger.begin() as conn:
-        if _is_accepted(conn, spec, work):
+        if is_accepted(conn, spec, work.token.txid):
             return
         rejected = [
             letter
@@ -65,7 +69,7 @@ def check(spec: Pipeline, work: SliceWork, written: SinkVote, read: Reader) -> N
         row = read_transaction(conn, spec.name, work.token.txid)
         ranges = [r for each in plan.cut_of(conn, row, work.token.epoch) for r in plan.read_ranges(work.topics, each)]
     ranges = [r for r in ranges if r.topic in branches and _follows_offsets(branches[r.topic])]
-    last = _last_offsets(rejected, ranges, read, lambda p: branches[work.topics.name(p)].source.tombstones == "delete")
+    last = _last_offsets(rejected, ranges, read, decode)
     if remaining := [each for each in rejected if last.get((each.partition, each.key), -1) <= each.offset]:
         topic = work.topics.name(remaining[0].partition)
         raise UnappliedChange(_describe(branches[topic], work, sinks[topic][0], remaining))
@@ -85,9 +89,9 @@ def _follows_offsets(spec: Pipeline) -> bool:
     return is_applied and all(sink.needs_key for sink in _guarded_sinks(spec))
 
 
-def _is_accepted(conn: Connection, spec: Pipeline, work: SliceWork) -> bool:
+def is_accepted(conn: Connection, spec: Pipeline, txid: int) -> bool:
     c = events.c
-    event = c.pipeline == spec.name, c.txid == work.token.txid, c.revision == 0, c.move == ACCEPTED
+    event = c.pipeline == spec.name, c.txid == txid, c.revision == 0, c.move == ACCEPTED
     return conn.execute(select(exists().where(*event, c.detail["code_hash"].astext == spec.code_hash))).scalar_one()
 
 
@@ -101,18 +105,18 @@ def _letters(conn: Connection, spec: Pipeline, work: SliceWork, written: SinkVot
 
 
 def _last_offsets(
-    letters: Sequence[_Letter], ranges: Sequence[OffsetRange], read: Reader, deletes: Callable[[int], bool]
+    letters: Sequence[_Letter], ranges: Sequence[OffsetRange], read: Reader, decode: Decoder
 ) -> dict[Key, int]:
-    """Return the offset of the last record that has an effect on each letter's key."""
+    """Return the offset of the last record that replaces each letter's key."""
     keys = {(letter.partition, letter.key) for letter in letters if letter.key is not None}
     first = {letter.partition: letter.offset for letter in reversed(letters) if letter.key is not None}
 
     def scan(batches: Batches) -> dict[Key, int]:
         last: dict[Key, int] = {}
         for batch in batches:
-            columns = (batch["_partition"], batch["_key"], batch["_offset"], batch["_value"].is_valid())
-            for partition, key, offset, has_value in zip(*(each.to_pylist() for each in columns), strict=True):
-                if (partition, key) in keys and (has_value or deletes(partition)):
+            mask = [key in keys for key in zip(batch["_partition"].to_pylist(), batch["_key"].to_pylist(), strict=True)]
+            for rows in decode(batch.filter(mask)) if any(mask) else ():
+                for partition, key, offset in zip(*rows.select(_IDENTITY).to_pydict().values(), strict=True):
                     last[partition, key] = max(offset, last.get((partition, key), 0))
         return last
 

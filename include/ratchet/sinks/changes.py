@@ -24,6 +24,7 @@ from sqlalchemy import (
 
 from ratchet.ledger.connection import driver_of
 from ratchet.sinks import delta
+from ratchet.sinks.change_table import ChangeTable
 from ratchet.sinks.key_search import KeySearch
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import count_rows, temporary
@@ -49,7 +50,9 @@ class Changes:
         """The name of an open cursor, which the caller must close unless it rolls back."""
         self._revised_keys: FromClause | None = None
         if isinstance(sink, Keyed):
-            if not of.replaces:
+            if not of.replaces and of.truncation is not None:
+                self._remember(select(sink.target))
+            elif not of.replaces:
                 search = KeySearch.indexed(conn, sink.target, sink.key_names, _touched_keys(sink, of.txid))
                 self._open_cursor(_touched_state_sql(sink, search, conn.dialect), txid=of.txid)
         elif of.replaces and of.release is None:
@@ -92,7 +95,11 @@ class Changes:
 
     @property
     def _own_rows(self) -> Query:
-        return self.sink.one_each(self.sink.rows_of(self._delta.pipeline, self._delta.txid).subquery("own"))
+        sink, own = self.sink, self.sink.rows_of(self._delta.pipeline, self._delta.txid).subquery("own")
+        if not isinstance(sink, ChangeTable):
+            return sink.one_each(own)
+        names = [column.name for column in sink.written]
+        return select(*sink.settled(sink.reduced(own, names).subquery()).c[*names])
 
     def _remember(self, query: Query) -> None:
         # The only values in these queries are txids.

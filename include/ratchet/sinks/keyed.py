@@ -122,7 +122,19 @@ class Keyed(Sink, frozen=True):
 
     def _first_rows(self, conn: Connection, merged: FromClause, of: Delta) -> sa.Select:
         """Select the rows that `_changes` inserts if the state has none of these keys."""
+        return self._loaded(merged, of)
+
+    def _loaded(self, merged: FromClause, of: Delta) -> sa.Select:
+        """Select the `living` rows of a load's delta."""
         return self.living(merged)
+
+    def _also_touched(self, of: Delta) -> list[sa.Select]:
+        """Select the keys that a revision changes although neither of its deltas has them."""
+        return []
+
+    def state_of(self, conn: Connection, versions: FromClause) -> sa.Select:
+        """Select the state of some keys, given all their rows of deltas."""
+        return self.living(self.reduced(versions, self._names).subquery())
 
     def living(self, reduced: FromClause) -> sa.Select:
         """The rows of the state, with the columns of the target, that come from these, which are one a key."""
@@ -216,7 +228,7 @@ class Keyed(Sink, frozen=True):
         asked = select(
             fingerprints.fingerprint(merged, self.written),
             select(func.count()).select_from(mine.subquery()).scalar_subquery(),
-            select(func.count()).select_from(self.living(merged).subquery()).scalar_subquery(),
+            select(func.count()).select_from(self._loaded(merged, of).subquery()).scalar_subquery(),
             select(func.count()).select_from(changes[-1]).scalar_subquery(),
         ).add_cte(*changes)
         fingerprint, found, living, changed = conn.execute(asked).one()
@@ -281,7 +293,7 @@ class Keyed(Sink, frozen=True):
         make_room(conn)
         touched = temporary(conn, self._named("touched"), [self.target.c[k] for k in self.key_names])
         into, columns = self.delta, [c.name for c in self.stored]
-        versions = [delta.select_rows(of.rows, self, *self.key_names)]
+        versions = [delta.select_rows(of.rows, self, *self.key_names), *self._also_touched(of)]
         if of.release is None:
             older = select(*into.c[*self.key_names]).where(into.c._txid == of.txid)
             if of.awaited_as is not None:
@@ -510,6 +522,14 @@ class Keyed(Sink, frozen=True):
             # A key with one live row is merged already.
             can_shrink = (old.c._versions > 1) | old.c.get(DELETED.name, sa.false())
             conn.execute(insert(base).from_select(columns, select(*old.c[*columns]).where(can_shrink)))
+        # What is merged is nobody's any more.
+        others = [c for c in columns if c not in ("_txid", "_writer")]
+        merged = self.kept_in_base(self.reduced(base, others).subquery("reduced"))
+        given = {**{c.name: c for c in merged.selected_columns}, "_writer": sa.literal(0, sa.BigInteger)}
+        merged = merged.with_only_columns(*(given[c] for c in columns))
+        # It may take values from the rows that are about to be deleted.
+        result = temporary(conn, self._named("merged"), deltas.columns)
+        conn.execute(insert(result).from_select(columns, merged))
         fresh = select(*base.c[*names]).distinct().subquery("fresh")
         same = and_(same_keys(deltas, base, names)[0], txid_of_key(deltas) == base.c._txid)
         gone = conn.execute(delete(deltas).where(same)).rowcount
@@ -517,14 +537,10 @@ class Keyed(Sink, frozen=True):
         for same_key in same_keys(rows, fresh, names)[1:]:
             old = in_deltas(rows, fresh, same_key, txid_of_key(rows) <= until)
             gone += conn.execute(delete(deltas).where(is_among(old))).rowcount
-        # What is merged is nobody's any more.
-        others = [c for c in columns if c not in ("_txid", "_writer")]
-        merged = self.kept_in_base(self.reduced(base, others).subquery("reduced"))
-        given = {**{c.name: c for c in merged.selected_columns}, "_writer": sa.literal(0, sa.BigInteger)}
-        merged = merged.with_only_columns(*(given[c] for c in columns))
-        inserting = insert(deltas).from_select(columns, merged)
+        inserting = insert(deltas).from_select(columns, select(result))
         kept = conn.execute(inserting.execution_options(preserve_rowcount=True)).rowcount
         base.drop(conn)
+        result.drop(conn)
         return gone - kept
 
     def _named(self, what: str) -> str:

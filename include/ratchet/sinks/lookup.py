@@ -4,22 +4,43 @@ from __future__ import annotations
 
 from typing import cast
 
+from ratchet.sinks import change_table
 from ratchet.sinks.dates import DateColumn
 from ratchet.sinks.dead_letters import DeadLetters
 from ratchet.sinks.port import Sink
 from ratchet.sinks.totals.sink import Totals, bind
+from ratchet.sinks.upsert import Upsert
+from ratchet.spec.change_streams import is_change_stream, is_from_connector
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.types import Date, Timestamp
 
 
 def sinks_of(spec: Pipeline) -> tuple[Sink, ...]:
     """Every sink but totals, in the order in which they are written and folded; the last one is the dead letters."""
-    return (*(cast(Sink, sink).working for sink in spec.sinks if not sink.derived_from), DeadLetters())
+    from_connectors = {
+        sink.name for each in spec.routes or [spec] if is_from_connector(each.source) for sink in each.sinks
+    }
+    declared = (cast(Sink, sink) for sink in spec.sinks if not sink.derived_from)
+    return (*(_working(sink, sink.name in from_connectors) for sink in declared), DeadLetters())
+
+
+def _working(sink: Sink, from_connector: bool) -> Sink:
+    return change_table.working(sink) if from_connector and isinstance(sink, Upsert) else sink.working
+
+
+def applies_whole_stream(spec: Pipeline) -> bool:
+    """Return whether the Upserts of a spec without routes can apply unchanged values and truncations."""
+    upserts = [sink for sink in sinks_of(spec) if sink.takes_deletions]
+    # On other topics, a filter ignores records, so a sink's row need not be the previous version.
+    follows_source = spec.transform is None or is_change_stream(spec.source)
+    return follows_source and bool(upserts) and all(isinstance(sink, change_table.ChangeTable) for sink in upserts)
 
 
 def totals_of(spec: Pipeline) -> tuple[Totals, ...]:
     """The sinks that a commit computes from other sinks."""
-    return tuple(bind(sink, spec.sink(sink.derived_from)) for sink in spec.sinks if sink.derived_from)
+    declared = [(sink, sink.derived_from) for sink in spec.sinks if sink.derived_from]
+    parents = {sink.name: sink for sink in sinks_of(spec)} if declared else {}
+    return tuple(bind(sink, parents[parent]) for sink, parent in declared)
 
 
 def all_sinks_of(spec: Pipeline) -> tuple[Sink, ...]:

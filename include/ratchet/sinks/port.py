@@ -136,6 +136,8 @@ class Delta:
     """The number of records that were read."""
     measurement: Measurement | None = None
     """Receives the old and the new rows of a revision."""
+    truncation: int | None = None
+    """The offset of a truncation of the source table that this commit applies."""
 
 
 @dataclass(frozen=True)
@@ -228,6 +230,10 @@ class Sink(DeclaredSink, ABC, frozen=True):
     def declared(self) -> tuple[Column, ...]:
         """The written columns that are not hidden."""
         return tuple(c for c in self.written if not c.name.startswith("_"))
+
+    def to_store(self, rows: pa.Table) -> pa.Table:
+        """Return the rows that a delta needs in place of these."""
+        return self.combine(rows)
 
     def uncombined(self, rows: pa.Table) -> pa.Table:
         """Return each row with the declared columns, as it would be written if it were the only one of its key."""

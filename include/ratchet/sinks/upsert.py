@@ -150,9 +150,16 @@ class Upsert(Keyed, frozen=True):
 
     def combine(self, rows: pa.Table) -> pa.Table:
         """The last row of each key; without an order column of each key and partition."""
+        return self._last_rows(rows, ())
+
+    def _last_rows(self, rows: pa.Table, masks: Sequence[Any]) -> pa.Table:
+        """Like `combine`, but keep rows apart that differ in one of the masks."""
         from ratchet.sinks import combine
 
-        groups = self.key_names if self.order else [*self.key_names, "_partition"]
+        groups = [*self.key_names] if self.order else [*self.key_names, "_partition"]
+        for number, mask in enumerate(masks):
+            groups.append(f"_mask {number}")
+            rows = rows.append_column(groups[-1], [mask])
         order = [self.order] if self.order else []
         required = [c.name for c in self.fields if not c.nullable]
         by = [*order, "_offset", "_partition", "_n"]
@@ -228,7 +235,7 @@ class Upsert(Keyed, frozen=True):
         return Update({c.name: new[c.name] for c in into.columns if c.name not in self.key_names}, wins)
 
     def _first_rows(self, conn: Connection, merged: FromClause, of: Delta) -> sa.Select:
-        living = self.living(merged)
+        living = self._loaded(merged, of)
         # Where nothing was ever deleted, no row has to be held against that.
         if self.order and self._has_deleted(conn, of.txid):
             living = self._not_deleted_later(living, merged, self.order, of.txid)

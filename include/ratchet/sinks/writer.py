@@ -218,7 +218,7 @@ class Writer:
         going.waiting_rows = going.waiting_bytes = 0
         if not waiting:
             return
-        combined = sink.combine(pa.concat_tables(waiting)).combine_chunks()
+        combined = sink.to_store(pa.concat_tables(waiting)).combine_chunks()
         if self._lists_deletions(sink) and combined.num_rows < sum(map(len, waiting)):
             going.deletions += combined_deletions.encode(pa.concat_tables(waiting), sink.key_names)
         # What they were made of is needed no more.

@@ -118,7 +118,8 @@ def run_slice(
             reached = _reached(spec, work, tally, client, servers)
             # Step 4
             kept_tombstones = _check_topic(spec, work, client)
-            rejected_changes.check(spec, work, votes[DEAD_LETTERS], partial(_read, spec, work, client))
+            whole_rows = partial(_whole_rows, spec, work, servers)
+            rejected_changes.check(spec, work, votes[DEAD_LETTERS], partial(_read, spec, work, client), whole_rows)
     report.check(work, tally.losses, tally.drift)
     return replace(
         vote_of(spec, work, votes, tally, _application_id(spark)),
@@ -253,6 +254,10 @@ def _read(
 ) -> dict:
     origins = {name: Origin(0, topic_id, spec.source.compacted) for name, topic_id in work.topics.ids.items()}
     return client.read_records(ranges, origins, spec.source.reader, consume)
+
+
+def _whole_rows(spec: Pipeline, work: SliceWork, servers: Servers, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+    return Intake.of(spec, work.topics, servers, None).whole_rows(batch)
 
 
 def _is_to_be_read(work: SliceWork) -> bool:

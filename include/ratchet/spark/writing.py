@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import astuple, dataclass
 from functools import reduce
 
@@ -102,14 +102,14 @@ class _Keeping:
     ranges: tuple[OffsetRange, ...]
     private: bool
 
-    def _kept(self, batches: Iterator[pa.RecordBatch]) -> pa.Table | None:
+    def _kept(self, batches: Iterator[pa.RecordBatch], combine: Callable[[pa.Table], pa.Table]) -> pa.Table | None:
         """All rows of a task as its sink keeps them: combined, written columns only; None where there are none."""
         tables = [pa.Table.from_batches([batch]) for batch in batches if batch.num_rows]
         if not tables:
             return None
         rows = canonicalize(self.sink.name, pa.concat_tables(tables), self.sink.needed, private=self.private)
         check_own(self.sink, rows, self.ranges)
-        kept = self.sink.combine(rows).select([c.name for c in self.sink.written])
+        kept = combine(rows).select([c.name for c in self.sink.written])
         return kept if kept.num_rows else None
 
 
@@ -120,7 +120,7 @@ class Summing(_Keeping):
     @withholding
     def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """Report how many rows are kept, with their checksum."""
-        kept = self._kept(batches)
+        kept = self._kept(batches, self.sink.combine)
         if kept is None:
             return
         checksum = sum(batch_checksum(self.sink.written, batch) for batch in kept.combine_chunks().to_batches())
@@ -135,7 +135,7 @@ class Encoding(_Keeping):
     @withholding
     def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """One row for each part."""
-        kept = self._kept(batches)
+        kept = self._kept(batches, self.sink.to_store)
         if kept is None:
             return
         batches = kept.combine_chunks().to_batches(max_chunksize=max(1, kept.num_rows * PART_BYTES // kept.nbytes))

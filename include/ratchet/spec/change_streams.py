@@ -11,7 +11,11 @@ _OPERATIONS = ("op", "__op", "__deleted")
 
 def is_change_stream(source: Topic) -> bool:
     """Return whether the records are changes of a table. Other topics carry events, even if they have tombstones."""
-    return source.deletes and source.value.kind in ("debezium", "kafka_connect")
+    return source.deletes and is_from_connector(source)
+
+
+def is_from_connector(source: Topic) -> bool:
+    return source.value.kind in ("debezium", "kafka_connect")
 
 
 def event_columns(source: Topic) -> list[str]:

@@ -42,6 +42,14 @@ def transformed(path: RecordPath, session: SparkSession | None, records: pa.Tabl
         return {name: _taken(spec, name, frame) for name, frame in rows.items()}
 
 
+def clearing_sinks(path: RecordPath, session: SparkSession | None) -> list[str]:
+    """Return the sinks that follow a truncation of the source table."""
+    spec, spark = path.spec, session or local_session()
+    with provided(spec, path.intake.servers.endpoints), sending_in_test(spark, spec):
+        good = spark.createDataFrame([], StructType(good_fields(spec.source)))
+        return frame_lane.clearing_sinks(spec, path.txn_time, good)
+
+
 def _taken(spec: Pipeline, name: str, rows: DataFrame) -> pa.Table:
     with sql_errors(spec, name):
         return rows.toArrow()

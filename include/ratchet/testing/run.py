@@ -17,6 +17,7 @@ from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import LineTopic, Topics, of_line
 from ratchet.ledger.work import OffsetRange
 from ratchet.protocol import row_limits
+from ratchet.sinks.change_table import ChangeTable
 from ratchet.sinks.encoding.forms import canonicalize
 from ratchet.sinks.lookup import all_sinks_of, sink_of, sinks_of, totals_of
 from ratchet.sinks.port import Sink
@@ -29,6 +30,7 @@ from ratchet.spark.servers import Servers
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import is_document
+from ratchet.testing.changes import applied
 from ratchet.testing.records import TIME, batch_of
 from ratchet.transforms.kinds import kind_of, spark_reason
 from ratchet.transforms.screen import Screen
@@ -89,6 +91,9 @@ def run(
     for name, table in made.items():
         check_own(sink_of(spec, name), table, ranges)
     rows = {sink.name: _rows(made[sink.name]) if sink.name in made else [] for sink in sinks_of(spec)}
+    for sink in sinks_of(spec):
+        if isinstance(sink, ChangeTable) and sink.name in made:
+            made[sink.name] = applied(sink, made[sink.name], tally.signs)
     *declared, _ = all_sinks_of(spec)
     empty: dict[str, list[Row]] = {}
     for totals in totals_of(spec):
@@ -112,9 +117,10 @@ def with_frames(path: RecordPath, spark: SparkSession | None = None) -> RecordPa
         spark = local_session()
     if not kind_of(path.spec).only_spark:
         return path
-    from ratchet.testing.frames import transformed
+    from ratchet.testing.frames import clearing_sinks, transformed
 
-    return replace(path, frame_transform=partial(transformed, path, spark))
+    sinks = partial(clearing_sinks, path, spark)
+    return replace(path, frame_transform=partial(transformed, path, spark), frame_clearing_sinks=sinks)
 
 
 def _rows(table: pa.Table) -> list[Row]:

@@ -160,7 +160,7 @@ class Sandbox:
         self._run_all()
 
     def accept_loss(self) -> None:
-        """Commit the rejected changes that have stopped a transaction as dead letters, like `ratchet accept-loss`."""
+        """Commit a stopped transaction without the changes that cannot be applied, like `ratchet accept-loss`."""
         if accept(self._ledger, self.spec, "a test", _WHO) is None:
             raise ValueError("No rejected change has stopped a transaction, so there is no loss to accept.")
         self._run_all()
@@ -255,7 +255,9 @@ class Sandbox:
             path.write(iter([inputs]), tally, writer)
             report.check(work, tally.losses, tally.drift)
             votes = {name: vote_for([done] if done.rows else []) for name, done in writer.finish().items()}
-        rejected_changes.check(self.spec, work, votes[DEAD_LETTERS], lambda _, scan: scan([inputs]))
+        rejected_changes.check(
+            self.spec, work, votes[DEAD_LETTERS], lambda _, scan: scan([inputs]), path.intake.whole_rows
+        )
         return vote_of(self.spec, work, votes, tally, _WHO)
 
     def _topic(self, *_: object) -> TopicOffsets:

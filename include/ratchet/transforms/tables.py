@@ -10,7 +10,7 @@ from io import StringIO
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import applies_whole_stream, sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.spec.columns import Column
@@ -29,6 +29,7 @@ from ratchet.transforms.result import (
     raised,
 )
 from ratchet.transforms.table_deletions import TableDeletions
+from ratchet.transforms.table_streams import TableStreams
 from ratchet.values.arrow import arrow_type, repeated
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.masking import Masker
@@ -48,12 +49,26 @@ class TableTransform:
         self._spec, self._endpoints = spec, endpoints or {}
         self._sinks = sinks_of(spec)
         self._function = spec.load_transform()
+        self._streams = TableStreams(spec, self._probe) if applies_whole_stream(spec) else None
+
+    def clearing_sinks(self, records: pa.Table) -> list[str]:
+        """Return the sinks that follow a truncation of the source table."""
+        return self._streams.clearing_sinks(records) if self._streams else []
 
     def __call__(self, records: pa.Table) -> dict[str, pa.Table]:
         """{sink: the columns that it needs, and where they come from}; dead letters only where there are some.
 
         Raises TransformError, which says what to correct, or what the transform raises of ratchet's own.
         """
+        records, rejected = self._streams.split(records) if self._streams else (records, [])
+        given = self._transform(records)
+        parts = [letters(batch) for rows in rejected for batch in rows.to_batches()]
+        if parts:
+            parts += [given[DEAD_LETTERS]] if DEAD_LETTERS in given else []
+            given[DEAD_LETTERS] = pa.concat_tables(parts, promote_options="default")
+        return given
+
+    def _transform(self, records: pa.Table) -> dict[str, pa.Table]:
         spec, mask = self._spec, None
         if self._function is None:
             result: dict[str, pa.Table] = {sink.name: records for sink in spec.sinks}
@@ -78,7 +93,8 @@ class TableTransform:
         return TableDeletions(spec, self._probe, self._rows).apply(records, given)
 
     def _probe(self, records: pa.Table) -> dict[str, pa.Table]:
-        assert self._function is not None
+        if self._function is None:
+            return {sink.name: records for sink in self._spec.sinks}
         with provided(self._spec, self._endpoints), redirect_stdout(StringIO()):
             return check_names(self._spec, self._function(records), pa.Table, "Table")
 

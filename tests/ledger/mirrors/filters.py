@@ -93,3 +93,38 @@ def archive_frames(records):
 
 def sum_frames(records):
     return {"sums": records}
+
+
+def _with_body(records: pa.Table, body):
+    return {"orders": records.drop_columns("body").append_column("body", body)}
+
+
+def upper_body(records: pa.Table):
+    return _with_body(records, pc.utf8_upper(records["body"]))
+
+
+def body_if_open(records: pa.Table):
+    return _with_body(records, pc.if_else(is_open(records), records["body"], None))
+
+
+def filter_on_body(records: pa.Table):
+    return {"orders": records.filter(pc.match_substring(records["body"], "big"))}
+
+
+def body_in_pandas(records: pa.Table):
+    has_text = [body is not None and "big" in body for body in records.select(["body"]).to_pandas().body]
+    return {"orders": records.filter(pa.array(has_text, pa.bool_()))}
+
+
+def keeps_deleted(records: pa.Table):
+    return {"orders": records.drop_columns("_deleted").append_column("_deleted", pa.repeat(False, records.num_rows))}
+
+
+def with_history(records: pa.Table):
+    return {"orders": records, "history": records.filter(pc.invert(records["_deleted"]))}
+
+
+def copy_changes(batch):
+    assert not any("unchanged" in (row["body"] or "") for row in batch.rows("orders") if not row["_deleted"])
+    batch.execute(f"delete from copied where id in (select id from {batch.removed('orders')})")  # noqa: S608
+    batch.execute(f"insert into copied select id, status, amount, body from {batch.added('orders')}")  # noqa: S608

@@ -59,6 +59,7 @@ FROZEN = {
     "0027_change_cursor.py": "474adfa96239508a61f887fc243e06b6d6ab577c634b3cb4c24e298d5ff31182",
     "0028_pending_upgrades.py": "78360dbe24cd152aa8fa7d8bfaed0db66dbb52e75fb282bfe663ce8e13c68686",
     "0029_field_history.py": "03b564b53cdd6b92a3ca2ecbdbf9d8f2a3cadcab13e94e088338802d6a378ef1",
+    "0030_change_tables.py": "eb3cf314a5308c00c3c54a05898b0a476b9d510f3d3b9e8470dab3aa844922b2",
 }
 EXTRA_REVISION = f"""
 from alembic import op

@@ -20,6 +20,8 @@ from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.regrouping import merge
 from ratchet.spec.columns import Column
 from ratchet.spec.source import DeletionColumns
+from ratchet.spec.types import Json
+from ratchet.values.unchanged import WORD, marker_of
 from ratchet.values.unfit import Unfit, excerpt
 
 
@@ -41,6 +43,7 @@ class ConnectColumns:
         deletions: The columns that a deletion needs, or None if no record is a deletion.
         verbatim: The columns that hold metadata, to which Connect's encodings do not apply.
         documents: The columns that hold a whole row, in which any field can be unavailable.
+        marks_unchanged: Whether an unavailable value becomes the marker of `values.unchanged`, if its type has one.
     """
 
     def __init__(
@@ -51,8 +54,10 @@ class ConnectColumns:
         deletions: DeletionColumns | None = None,
         verbatim: Collection[str] = (),
         documents: Collection[str] = (),
+        *,
+        marks_unchanged: bool = False,
     ):
-        self._documents = documents
+        self._documents, self._marks_unchanged = documents, marks_unchanged
         scales = settings.scales if settings else {}
         self._fields = [
             (
@@ -141,7 +146,10 @@ class ConnectColumns:
 
     def _cell(self, column: Column, converter: Converter | None, value: Any, schema: Schema, deleted: bool) -> object:
         try:
-            if converter is not None:
+            if converter is not None and self._placeholder and self._placeholder.matches(value, schema):
+                marker = WORD if isinstance(column.type, Json) else marker_of(column.type)
+                if self._marks_unchanged and marker is not None and not deleted:
+                    return marker
                 self._check_available(column, value, schema)
             if column.name in self._documents:
                 for name, field in value.items():

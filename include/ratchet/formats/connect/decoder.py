@@ -43,7 +43,10 @@ class ConnectDecoder:
         self._documents = {column.name for column in columns if not path_of(column)}
         self._parse = parser(registry, use, WANTED)
         columns = tuple(map(_without_zone_if_metadata, columns))
-        self._rows = ConnectColumns(columns, WANTED, settings, use.deletions if deleted else None, (), self._documents)
+        deletions = use.deletions if deleted else None
+        self._rows = ConnectColumns(
+            columns, WANTED, settings, deletions, (), self._documents, marks_unchanged=use.mirrored
+        )
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         records = self._parse(values, headers)

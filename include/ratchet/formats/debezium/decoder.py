@@ -37,17 +37,22 @@ class DebeziumDecoder:
         columns = (*(_within(_ROW, column) for column in row), *(_within(_EVENT, column) for column in envelope))
         metadata = {c.name for c in envelope if all(path[0] not in ("before", "after") for path in paths_of(c))}
         documents = {column.name for column in row if not path_of(column)}
-        self._rows = ConnectColumns(columns, WANTED, settings, use.deletions, metadata, documents)
+        self._rows = ConnectColumns(
+            columns, WANTED, settings, use.deletions, metadata, documents, marks_unchanged=use.mirrored
+        )
+        # A commit finds a mirror's truncations among the traits.
+        self._truncation = None if use.mirrored else NoRow(TRUNCATION)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         events = self._parse(values, headers)
-        decoded = self._rows.decoded([event if isinstance(event, NoRow) else _change(event) for event in events])
+        changes = [event if isinstance(event, NoRow) else _change(event, self._truncation) for event in events]
+        decoded = self._rows.decoded(changes)
         return replace(decoded, traits=grouped(events, of_envelope))
 
     def sample_rows(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> Iterator[Record]:
         """Yield the source rows of valid events, except deletions, whose other fields may be fillers."""
         for event in self._parse(values, headers):
-            change = _change(event) if isinstance(event, Record) else None
+            change = _change(event, None) if isinstance(event, Record) else None
             if isinstance(change, Record) and not change.deleted:
                 yield Record(change.payload[_ROW], change.schema.at([_ROW]))
 
@@ -57,7 +62,7 @@ def _within(part: str, column: Column) -> Column:
     return replace(column, origin=origin, earlier=tuple(earlier))
 
 
-def _change(event: Record) -> Record | NoRow | None:
+def _change(event: Record, truncation: NoRow | None) -> Record | NoRow | None:
     """Return the changed row beside its event, or None if the event changes no row."""
     payload = event.payload
     if not isinstance(payload, dict):
@@ -69,7 +74,7 @@ def _change(event: Record) -> Record | NoRow | None:
         schema = Schema("struct", fields={_ROW: event.schema.at([side]), _EVENT: event.schema})
         return Record({_ROW: row, _EVENT: _with_binlog(payload)}, schema, op == "d")
     if op == "t":
-        return NoRow(TRUNCATION)
+        return truncation
     return None if op == "m" else NoRow(f"the value: found {_problem(payload, side)}")
 
 

@@ -244,6 +244,7 @@ def _rewrite(
     for each in findings:
         if isinstance(each.sink, Upsert):
             masked += key_versions.mask(conn, name, each.sink, each.superseded)
+            key_versions.check_unchanged_values(conn, name, each.sink, each.superseded, search.by_txid())
     return masked
 
 

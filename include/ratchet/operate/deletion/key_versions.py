@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
@@ -10,11 +10,13 @@ import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, Text, cast, func, select
 from sqlalchemy.dialects.postgresql import ARRAY
 
+from ratchet.errors import IllegalMove
 from ratchet.ledger.requests import among
 from ratchet.operate.deletion.record_keys import TextRows, Versioned, version_columns
 from ratchet.operate.deletion.record_search import Location
 from ratchet.protocol.kept.remaining_rows import LOCATION, Query, at_locations
 from ratchet.protocol.revisions.applied import voted_of
+from ratchet.sinks.change_table import ChangeTable
 from ratchet.sinks.keys import same_keys
 from ratchet.sinks.planning import lookup, opaque
 from ratchet.sinks.types import DELETED
@@ -134,3 +136,23 @@ def mask(conn: Connection, pipeline: str, sink: Upsert, locations: Collection[Lo
         difference = before - sink.current_fingerprint(conn, committed)
         result.append(Masked(txid, ".".join(sink.table), committed.revision, difference))
     return result
+
+
+def check_unchanged_values(
+    conn: Connection,
+    pipeline: str,
+    sink: Upsert,
+    masked: Collection[Location],
+    erased: Mapping[int, Collection[tuple[int, int]]],
+) -> None:
+    """Raise IllegalMove if a row that stays has taken a value from a masked one. `erased` has positions by txid."""
+    if not (masked and isinstance(sink, ChangeTable)):
+        return
+    versions = at_locations(select(*sink.delta.c[*sink.key_names, *LOCATION]), masked).subquery()
+    keys = select(*versions.c[*sink.key_names]).distinct().subquery()
+    for txid, partition, offset in sink.without_previous_value(conn, keys):
+        if (partition, offset) not in erased.get(txid, ()):
+            raise IllegalMove(
+                f"{pipeline}: a row of {sink.name} from transaction {txid} has an unchanged large value from a record "
+                "that would be erased, so nothing was erased. Snapshot the source table, and repeat the command."
+            )

@@ -13,7 +13,7 @@ from ratchet.formats.registry.inference import column_names, holds
 from ratchet.operate.mirrors import misread
 from ratchet.operate.mirrors.difference import DifferenceCause, SourceDifference
 from ratchet.operate.mirrors.mirror import SNAPSHOT, Mirror
-from ratchet.operate.mirrors.rows import IsRead
+from ratchet.protocol.mirror_state import IsRead
 from ratchet.sinks.schema.widening import is_wider
 from ratchet.spec import types
 from ratchet.spec.columns import Column, FieldPath, parse_columns

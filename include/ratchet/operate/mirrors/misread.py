@@ -13,7 +13,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.topics import of_line
 from ratchet.ledger.transactions import is_repair_row
 from ratchet.operate.mirrors.mirror import Mirror
-from ratchet.operate.mirrors.rows import IsRead, complete_snapshot
+from ratchet.protocol.mirror_state import IsRead
 from ratchet.spec.columns import Column
 from ratchet.spec.stored_formats import from_json
 from ratchet.values.sightings import Kind, Point, Spans, union
@@ -62,7 +62,7 @@ def lacks_events(mirror: Mirror, codes: Collection[str], spans: Spans, column: C
 
 def is_superseded(mirror: Mirror, last: Mapping[int, Point], is_read: IsRead) -> bool:
     """Return whether a snapshot has followed these positions, and has left no row from before them."""
-    snapshots = union([complete_snapshot(mirror, is_read) or {}, *mirror.sightings(Kind.UNBOUNDED_SNAPSHOT).values()])
+    snapshots = union([mirror.complete_snapshot(is_read) or {}, *mirror.sightings(Kind.UNBOUNDED_SNAPSHOT).values()])
     has_later_snapshot = any(span.last.txid > max(last.values()).txid for span in snapshots.values())
     return has_later_snapshot and not mirror.rows_before({p: last[p] for p in last.keys() & mirror.events.keys()})
 

@@ -21,7 +21,8 @@ from ratchet.operate.mirrors.difference import DifferenceCause, SourceDifference
 from ratchet.operate.mirrors.mirror import SNAPSHOT, Mirror
 from ratchet.operate.mirrors.misread import is_superseded
 from ratchet.operate.mirrors.obsolete_letters import precedes
-from ratchet.operate.mirrors.rows import IsRead
+from ratchet.protocol.mirror_state import IsRead
+from ratchet.sinks.change_table import ChangeTable
 from ratchet.source.port import SCHEMA
 from ratchet.values.remedies import remedies_for
 from ratchet.values.sightings import Kind, Point
@@ -98,7 +99,12 @@ def _last_write(mirror: Mirror, key: dict[str, Any], partition: int) -> Point | 
     values = {name: cast(value, Time) if isinstance(c[name].type, Time) else value for name, value in key.items()}
     conditions = c["_partition"] == partition, *(c[name] == value for name, value in values.items())
     row = mirror.conn.execute(select(c["_txid"], c["_offset"]).where(*conditions)).first()
-    return None if row is None else Point(*row)
+    # A row that took an unchanged value from an earlier one may lack the rejected event's value.
+    if row is None or (
+        isinstance(mirror.sink, ChangeTable) and mirror.sink.has_marker_at(mirror.conn, row[0], partition, row[1])
+    ):
+        return None
+    return Point(*row)
 
 
 def _describe(mirror: Mirror, letters: Sequence[_Letter], *, has_older: bool, is_certain: bool) -> SourceDifference:

@@ -22,6 +22,7 @@ from ratchet.operate.mirrors.mirror import Mirror
 from ratchet.operate.mirrors.rejected import rejected_events
 from ratchet.protocol import mirrors
 from ratchet.protocol.failures import first_line
+from ratchet.protocol.mirror_state import TRAILING_OFFSETS, by_topic
 from ratchet.protocol.offsets import route_rules
 from ratchet.protocol.revisions.eligibility import Offsets
 from ratchet.spec.pipeline import Pipeline
@@ -31,8 +32,6 @@ SECONDS = 10.0
 """The default time for scanning a pipeline's tables."""
 _MINIMUM_MILLIS = 200
 """Small tables are still checked after a large one has used up the time."""
-_TRAILING_OFFSETS = 2
-"""A tombstone and a transaction marker can follow a partition's last event."""
 
 
 def source_differences(
@@ -56,7 +55,7 @@ def source_differences(
         return answer.stable if offsets and (answer := offsets(line)) else {}
 
     def is_read(partition: int, last: Point) -> bool:
-        return last.txid < line.head or 0 < log_ends().get(partition, 0) <= last.offset + 1 + _TRAILING_OFFSETS
+        return last.txid < line.head or 0 < log_ends().get(partition, 0) <= last.offset + 1 + TRAILING_OFFSETS
 
     results: list[SourceDifference] = []
     for mirror in _mirrors(conn, spec, line, stored):
@@ -67,6 +66,7 @@ def source_differences(
             rows.truncations(mirror),
             column_differences(mirror, is_read),
             rows.unavailable_values(mirror),
+            rows.unresolved_values(mirror, line.head),
             rows.missed_deletions(mirror, is_read),
         )
         rejected = rejected_events(mirror, reloaded.get(mirror.sink.name), line.source, is_read)
@@ -90,12 +90,9 @@ def _mirrors(conn: Connection, spec: Pipeline, line: Line, stored: Mapping[str, 
     for source, sink in mirrors.mirrors_of(spec):
         signs, is_complete = stored.get(sink.name) or mirrors.History({}, True)
         own = line.topics.number(source.title)
-        by_topic: dict[int, Sightings] = {} if own is None else {own: {}}
-        for sign, spans in signs.items():
-            for partition, span in spans.items():
-                by_topic.setdefault(number_of(partition), {}).setdefault(sign, {})[partition] = span
-        for number, of_topic in sorted(by_topic.items()):
-            yield Mirror(conn, spec, source, sink, line.topics.names[number], number, of_topic, is_complete)
+        topics: dict[int, Sightings] = {} if own is None else {own: {}}
+        for number, of_topic in sorted((topics | by_topic(signs)).items()):
+            yield Mirror(conn, sink, number, of_topic, is_complete, spec, source, line.topics.names[number])
 
 
 def _since(txid: int, mirror: Mirror, stored: Mapping[str, mirrors.History]) -> Mirror:

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 from ratchet.ledger.topics import number_of
 from ratchet.operate.mirrors.difference import DifferenceCause, SourceDifference
 from ratchet.operate.mirrors.mirror import SNAPSHOT, Mirror
+from ratchet.protocol.mirror_state import IsRead
+from ratchet.sinks.change_table import ChangeTable
 from ratchet.spec.types import Time, Timestamp
-from ratchet.values.sightings import Kind, Point, Sightings, Sign, Spans, union
+from ratchet.values.sightings import Kind, Sightings, Sign, Spans, union
 
-IsRead = Callable[[int, Point], bool]
-"""Tells whether a partition, whose last committed event is given, has no backlog."""
+_SEND_VALUES = (
+    "set `REPLICA IDENTITY FULL` on a PostgreSQL source table, or add Debezium's `ReselectColumnsPostProcessor` to the "
+    "connector of another database"
+)
 
 
 def truncations(mirror: Mirror) -> Iterator[SourceDifference]:
@@ -20,7 +24,7 @@ def truncations(mirror: Mirror) -> Iterator[SourceDifference]:
         txid = _last_txid(spans)
         newest = {partition: span for partition, span in spans.items() if span.last.txid == txid}
         if rows := mirror.rows_until(newest, others=txid + 1):
-            is_certain = len(mirror.events) == 1 and not _is_shared(mirror)
+            is_certain = len(mirror.events) == 1 and not mirror.is_shared
             verb = "still has" if is_certain else "may still have"
             problem = f"the source was truncated in transaction {txid}, and the table {verb} {rows} from before"
             yield mirror.difference(DifferenceCause.TRUNCATED, problem, *mirror.reload, is_certain=is_certain)
@@ -28,12 +32,8 @@ def truncations(mirror: Mirror) -> Iterator[SourceDifference]:
 
 def missed_deletions(mirror: Mirror, is_read: IsRead) -> Iterator[SourceDifference]:
     """Find the rows that the newest complete snapshot has not written again."""
-    snapshot = complete_snapshot(mirror, is_read)
-    # If several source tables share the topic, the snapshot of one says nothing about the rows of the others.
-    if not snapshot or _is_shared(mirror):
-        return
-    starts = {partition: span.first for partition, span in snapshot.items()}
-    if rows := mirror.rows_before(starts, others=min(starts.values()).txid):
+    snapshot = mirror.complete_snapshot(is_read)
+    if snapshot and (rows := mirror.omitted_rows(snapshot)):
         yield mirror.difference(
             DifferenceCause.MISSED_DELETIONS,
             f"the table has {rows} that the snapshot in transaction {_last_txid(snapshot)} did not load again, so the "
@@ -48,7 +48,7 @@ def unfinished_reload(mirror: Mirror, replaced: Sightings, is_read: IsRead) -> I
     # Flattened events need not show that they belong to a snapshot.
     if (mirror.source.value.kind != "debezium" and mirror.events) or _ends_empty(replaced, mirror.topic_number):
         return
-    if not (mirror.sightings(Kind.UNBOUNDED_SNAPSHOT) or complete_snapshot(mirror, is_read)):
+    if not (mirror.sightings(Kind.UNBOUNDED_SNAPSHOT) or mirror.complete_snapshot(is_read)):
         yield mirror.difference(
             DifferenceCause.AWAITING_SNAPSHOT,
             "it is being reloaded, and has not received a complete snapshot",
@@ -66,11 +66,19 @@ def unavailable_values(mirror: Mirror) -> Iterator[SourceDifference]:
                 DifferenceCause.UNAVAILABLE_VALUE,
                 f"updates became dead letters, most recently in transaction {_last_txid(spans)}, because they lack the "
                 f"unchanged large value of column {column}",
-                "set `REPLICA IDENTITY FULL` on a PostgreSQL source table, or add Debezium's "
-                "`ReselectColumnsPostProcessor` to the connector of another database",
+                _SEND_VALUES,
                 SNAPSHOT,
                 is_certain=is_last,
             )
+
+
+def unresolved_values(mirror: Mirror, head: int) -> Iterator[SourceDifference]:
+    sink = mirror.sink
+    if not (isinstance(sink, ChangeTable) and (txids := sink.accepted_txids(mirror.conn))):
+        return
+    if (record := sink.unresolved(mirror.conn, txids, head)) and number_of(record[0]) == mirror.topic_number:
+        problem = f"rows are missing, because their updates lack the unchanged large value of column {record[2]}"
+        yield mirror.difference(DifferenceCause.UNAVAILABLE_VALUE, problem, _SEND_VALUES, SNAPSHOT, is_certain=True)
 
 
 def shortened_keys(mirror: Mirror) -> Iterator[SourceDifference]:
@@ -87,10 +95,6 @@ def shortened_keys(mirror: Mirror) -> Iterator[SourceDifference]:
         )
 
 
-def _is_shared(mirror: Mirror) -> bool:
-    return len(mirror.sightings(Kind.TABLE).keys() - {""}) > 1
-
-
 def _ends_empty(signs: Sightings, topic: int) -> bool:
     """Return whether a topic's last event is a truncation."""
     ends = {partition: span.last for partition, span in union(signs.values()).items() if number_of(partition) == topic}
@@ -98,21 +102,6 @@ def _ends_empty(signs: Sightings, topic: int) -> bool:
         span.last == ends.get(partition) and sum(end.micros >= span.last.micros for end in ends.values()) == 1
         for partition, span in signs.get(Sign(Kind.TRUNCATION), {}).items()
     )
-
-
-def complete_snapshot(mirror: Mirror, is_read: IsRead) -> Spans | None:
-    """Return the newest snapshot that has been committed in all partitions. Only one of them has its last row."""
-    ends, snapshots = mirror.sightings(Kind.SNAPSHOT_END), mirror.sightings(Kind.SNAPSHOT)
-    # Debezium marks the only row of a snapshot's first table as the first, and not as the last.
-    single = {name: row for name, row in mirror.sightings(Kind.SNAPSHOT_START).items() if row == snapshots.get(name)}
-    ended_at = {name: max((last.micros, last) for _, last in spans.values()) for name, spans in (single | ends).items()}
-    for name in sorted(ended_at.keys() & snapshots.keys(), key=ended_at.__getitem__, reverse=True):
-        if all(
-            partition in ends.get(name, ()) or span.last.micros > ended_at[name][0] or is_read(partition, span.last)
-            for partition, span in mirror.events.items()
-        ):
-            return snapshots[name]
-    return None
 
 
 def _last_txid(spans: Spans) -> int:

@@ -54,6 +54,8 @@ def upgrade_schema(conn: Connection, before: str | None, who: str, say: Callable
         _abort(conn, (t.revision > 0) & t.releases.is_(None) & is_lenient, "the replay must be checked again", who, say)
     if "0028_pending_upgrades" in pending:
         _hide_records_from_readers(conn, say)
+    if "0030_change_tables" in pending:
+        grant(conn, (SCHEMA, "targets"), RIGHTS["targets"], format1.pipeline_roles(conn))
     _correct_prune_borders(conn)
 
 

@@ -20,6 +20,7 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.delivery import undelivered_totals
 from ratchet.operate.verification.reading import UNREADABLE, changed_after
+from ratchet.sinks.change_table import ChangeTable
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.port import Sink
 from ratchet.sinks.revisions.hidden import visible_sql
@@ -117,6 +118,8 @@ def _sink_rows(
     name, last = destination.pipeline, min(undelivered) - 1
     outdated = record_erasures.outdated(conn, name, 1, last)
     if any(txid in outdated for txid, *_ in record_erasures.masked(conn, name, ".".join(sink.table), 1, last)):
+        return None
+    if isinstance(sink, ChangeTable) and sink.truncation(conn)[0] > last:
         return None
     state = sink.state_at(last).compile(conn, compile_kwargs={"literal_binds": True})
     return sql.SQL("({}) state").format(sql.SQL(cast(LiteralString, str(state))))

@@ -14,6 +14,7 @@ from ratchet.ledger.schema import pipelines, targets
 from ratchet.ledger.transactions import lock_pipeline
 from ratchet.ledger.work import Relation
 from ratchet.sinks import catalog
+from ratchet.sinks.change_table import ChangeTable
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import renames, widening
@@ -22,6 +23,7 @@ from ratchet.sinks.totals.definitions import totals_difference
 from ratchet.spec.pipeline import Pipeline
 
 _OF_PIPELINE = sa.select(targets).where(targets.c.pipeline == sa.bindparam("pipeline"))
+_CHANGES = "has_changes"
 
 
 def find_difference(conn: Connection, spec: Pipeline) -> str | None:
@@ -30,6 +32,11 @@ def find_difference(conn: Connection, spec: Pipeline) -> str | None:
     for sink in sinks_of(spec):
         difference = _describe_difference(rules[sink.table], sink.meaning) if sink.table in rules else None
         difference = difference or _outdated_type(rules.get(sink.table, {}), sink)
+        if _CHANGES in rules.get(sink.table, {}) and not isinstance(sink, ChangeTable):
+            difference = difference or (
+                "its rows depend on truncations or unchanged values of a connector, so another format needs a sink "
+                "with a new name"
+            )
         if difference:
             return f"sink {sink.name!r}: {difference}"
     return totals_difference(rules, spec)
@@ -47,7 +54,7 @@ def _outdated_type(stored: Mapping[str, Any], sink: Sink) -> str | None:
 def of_pipeline(conn: Connection, spec: Pipeline) -> dict[tuple[str, str], dict[str, Any]]:
     """Return the stored merge rules of the pipeline's tables, by schema and name."""
     rows = conn.execute(_OF_PIPELINE, {"pipeline": spec.name})
-    return {(row.schema, row.name): row.fold for row in rows}
+    return {(row.schema, row.name): row.fold | ({} if row.changes is None else {_CHANGES: True}) for row in rows}
 
 
 def _describe_difference(stored: dict[str, Any], declared: dict[str, Any]) -> str | None:
@@ -171,10 +178,12 @@ def register(
     """Record the pipeline that owns the sink's tables, and their merge rules."""
     schema, name = sink.table
     fold = updated(sink, before, new_renames)
+    # The positions of another pipeline mean nothing in this one.
+    cleared = {"changes": sa.null()} if before is None else {}
     conn.execute(
         upsert(targets)
         .values(schema=schema, name=name, pipeline=pipeline, fold=fold)
-        .on_conflict_do_update(index_elements=["schema", "name"], set_={"pipeline": pipeline, "fold": fold})
+        .on_conflict_do_update(index_elements=["schema", "name"], set_={"pipeline": pipeline, "fold": fold, **cleared})
     )
 
 

@@ -53,7 +53,7 @@ class TotalsUpdate:
         self._temporary: list[Table] = []
         self._corrections: FromClause | None = None
         self._difference: Query | None = None
-        if intact is not None or totals.lacks_its_row(conn):
+        if intact is not None or delta.truncation is not None or totals.lacks_its_row(conn):
             self._corrections = totals.corrections(intact)
         elif revised or delta.rows.count:
             self._difference = self._plan(revised)

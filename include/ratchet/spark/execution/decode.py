@@ -9,7 +9,7 @@ import pyarrow as pa
 from pyspark.sql import DataFrame
 from pyspark.sql import types as spark
 
-from ratchet.formats.envelope import HIDDEN, Opened
+from ratchet.formats.envelope import Opened, row_types
 from ratchet.spark.data_types import data_type
 from ratchet.spark.execution.intake import Intake
 from ratchet.spark.execution.tally import Tally
@@ -17,7 +17,6 @@ from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic
-from ratchet.values.arrow import arrow_type
 
 NO_ROW = -1
 """The `_n` of a valid record that produces no row."""
@@ -108,6 +107,4 @@ class Decoding:
 
 def frame_schema(topic: Topic) -> dict[str, pa.DataType]:
     """Return the Arrow types of the decoded DataFrame's columns."""
-    declared = {c.name: arrow_type(c.type) for c in topic.columns}
-    deleted = {"_deleted": pa.bool_()} if topic.deletes else {}
-    return {**declared, **HIDDEN, **deleted, "_error": pa.string()}
+    return {**row_types(topic), "_error": pa.string()}

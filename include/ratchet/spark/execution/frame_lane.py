@@ -12,10 +12,12 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from ratchet.ledger.work import SinkVote, SliceWork
-from ratchet.sinks.lookup import sink_of, sinks_of
+from ratchet.sinks.lookup import applies_whole_stream, sink_of, sinks_of
 from ratchet.sinks.writer import Into, Written, vote_for
 from ratchet.spark.batch_limits import MAX_ROW_BYTES, batch_limits
 from ratchet.spark.execution.frame_deletions import FrameDeletions
+from ratchet.spark.execution.frame_probe import FrameProbe
+from ratchet.spark.execution.frame_streams import FrameStreams
 from ratchet.spark.execution.intake import Intake
 from ratchet.spark.execution.record_cache import RECORD_GUARD, record_cache
 from ratchet.spark.execution.screening import reject
@@ -66,6 +68,7 @@ def run(
         # Step 2
         with step("decode"):
             tally, undecodable = cache.fill(omit_record=is_tuned and not plan.may_evaluate(RECORD_GUARD))
+            tally.add_clearing_sinks(lambda _: clearing_sinks(spec, work.txn_time, cache.rows))
         # Step 3
         with step("write"):
             if is_tuned and tally.row_bytes <= MAX_ROW_BYTES:
@@ -102,9 +105,16 @@ def apply_transform(
     spec: Pipeline, txn_time: datetime, good: DataFrame, *, numbered: bool = True
 ) -> dict[str, DataFrame]:
     """Add `_txn_time` to valid records and transform them. See `run_statements` for `numbered`."""
-    records = good.withColumn("_txn_time", F.lit(txn_time))
-    result = _call_transform(spec, records, numbered)
-    result = FrameDeletions(spec, records, partial(_call_transform, spec, numbered=False)).apply(result)
+    probe = _probe(spec, txn_time, good)
+    records, rejected = FrameStreams(spec, probe).split(probe.records)
+    result = FrameDeletions(spec, records, probe).apply(_call_transform(spec, records, numbered))
+    if rejected is not None and DEAD_LETTERS in result:
+        own = result[DEAD_LETTERS]
+        # `letters_of` and `rows_of` report a missing column.
+        is_valid = {"_partition", "_offset", "_record"} <= set(own.columns)
+        rejected = rejected.unionByName(own, allowMissingColumns=True) if is_valid else own
+    if rejected is not None:
+        result[DEAD_LETTERS] = rejected
     position, letters = ["_partition", "_offset"], result.get(DEAD_LETTERS)
     if letters is None or not spec.source.value.may_give_several_rows:
         return result
@@ -114,6 +124,15 @@ def apply_transform(
     # Only a record's first row is sure to carry its value.
     records = good.where(F.col("_n") == 0).select(*position, "_record")
     return {**result, DEAD_LETTERS: letters.drop("_record").join(records, position, "left")}
+
+
+def clearing_sinks(spec: Pipeline, txn_time: datetime, good: DataFrame) -> list[str]:
+    """Return the sinks that follow a truncation of the source table."""
+    return FrameStreams(spec, _probe(spec, txn_time, good)).clearing_sinks() if applies_whole_stream(spec) else []
+
+
+def _probe(spec: Pipeline, txn_time: datetime, good: DataFrame) -> FrameProbe:
+    return FrameProbe(good.withColumn("_txn_time", F.lit(txn_time)), partial(_call_transform, spec, numbered=False))
 
 
 def _call_transform(spec: Pipeline, records: DataFrame, numbered: bool) -> dict[str, DataFrame]:

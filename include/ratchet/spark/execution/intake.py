@@ -16,7 +16,7 @@ from ratchet.formats.suspect_times import TimeChecks
 from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, SinkOffsets, SliceWork, divided
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import applies_whole_stream, sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.writer import Writer
 from ratchet.source.coalescing import coalesce
@@ -81,6 +81,7 @@ class Intake:
     field_history: Mapping[str, History] | None = None
     offsets: tuple[int, ...] | None = None
     """If set, only records with one of these offsets are decoded, in any partition."""
+    mirrored: bool = False
 
     @classmethod
     def of(
@@ -107,6 +108,7 @@ class Intake:
             whole_key=needs_whole_key(spec),
             routes={branch.source.title: cls.of(branch, topics, servers, None) for branch in branches},
             has_transform=spec.transform is not None,
+            mirrored=not spec.routes and applies_whole_stream(spec),
             event_column=spec.event_column,
             close=spec.close and spec.close.in_pipeline(spec.timezone),
             sinks=tuple(sink for sink in sinks_of(spec) if sink.name != DEAD_LETTERS),
@@ -209,6 +211,12 @@ class Intake:
             tally.opened(opened)
             yield opened
 
+    def whole_rows(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+        """Yield the rows and deletions of those records that take no value from an earlier one."""
+        routes = {topic: replace(route, mirrored=False) for topic, route in (self.routes or {}).items()}
+        for piece in replace(self, mirrored=False, routes=routes).decode(iter([batch])):
+            yield piece.rows
+
     def tally(self, inputs: Iterator[pa.RecordBatch]) -> Tally:
         """Decode a task's records, and return only their statistics."""
         tally = Tally()
@@ -293,7 +301,12 @@ class Intake:
 
     def _lenient_envelope(self, topic: Topic) -> Envelope:
         return Envelope(
-            topic, endpoints=self.servers.endpoints, topics_of=self._topic_names, was_committed=True, repeat_value=False
+            topic,
+            endpoints=self.servers.endpoints,
+            topics_of=self._topic_names,
+            was_committed=True,
+            repeat_value=False,
+            mirrored=self.mirrored,
         )
 
     def time_checks(self) -> TimeChecks:
@@ -312,6 +325,7 @@ class Intake:
             place_of=self.topics.place,
             was_committed=self.was_committed,
             repeat_value=self.repeat_value,
+            mirrored=self.mirrored,
         )
 
 

@@ -9,6 +9,7 @@ from datetime import datetime
 
 import pyarrow as pa
 
+from ratchet.formats.envelope import row_types
 from ratchet.ledger.work import SliceWork
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.types import POSITION
@@ -19,7 +20,7 @@ from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.transforms.printed import Printed
 from ratchet.transforms.routing import transform_of
 from ratchet.transforms.screen import Screen
-from ratchet.transforms.tables import letters, records
+from ratchet.transforms.tables import TableTransform, letters, records
 
 
 @dataclass(frozen=True)
@@ -32,6 +33,8 @@ class RecordPath:
     screen: Screen
     frame_transform: Callable[[pa.Table], dict[str, pa.Table]] | None = None
     """Runs a DataFrame or SQL transform in a test. A job runs those in `frame_lane`, with this intake and screen."""
+    frame_clearing_sinks: Callable[[], list[str]] | None = None
+    """Returns the sinks in which that transform follows a truncation."""
 
     @classmethod
     def of(cls, spec: Pipeline, intake: Intake, work: SliceWork) -> RecordPath:
@@ -59,6 +62,15 @@ class RecordPath:
                 yield from self.screen(good, transform(good), normalized=writer is not None).items()
             if opened.dead.num_rows:
                 yield DEAD_LETTERS, letters(opened.dead)
+        tally.add_clearing_sinks(self._clearing_sinks)
+
+    def _clearing_sinks(self, partition: int) -> list[str]:
+        if self.frame_clearing_sinks:
+            return self.frame_clearing_sinks()
+        topic = self.intake.topics.name(partition)
+        branch = next(each for each in self.spec.branches if each.source.wants(topic))
+        rows = pa.RecordBatch.from_pylist([], pa.schema(row_types(branch.source)))
+        return TableTransform(branch, self.intake.servers.endpoints).clearing_sinks(records(rows, self.txn_time))
 
     def tables(self, inputs: pa.RecordBatch, tally: Tally) -> dict[str, pa.Table]:
         """Return the rows of each sink that is given any, in the order of their records."""

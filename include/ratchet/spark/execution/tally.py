@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from typing import Any
@@ -106,6 +106,12 @@ class Tally:
         sightings.add(self.signs, batch.sightings or {})
         if batch.drift:
             self.drift = combine([*self.drift, batch.drift])
+
+    def add_clearing_sinks(self, sinks_of: Callable[[int], Iterable[str]]) -> None:
+        """Record the sinks that follow the truncations in each partition."""
+        for partition, span in self.signs.get(sightings.Sign(sightings.Kind.TRUNCATION), {}).items():
+            signs = (sightings.Sign(sightings.Kind.CLEARING, name) for name in sinks_of(partition))
+            sightings.add(self.signs, {sign: {partition: span} for sign in signs})
 
     def add_event_times(self, batch: Opened, column: EventColumn | None) -> None:
         """Record a decoded batch's event times, before its late records become dead letters."""

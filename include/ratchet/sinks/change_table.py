@@ -1,0 +1,268 @@
+"""The Upsert of a connector's changes, whose rows also depend on unchanged values and truncations.
+
+A delta row may have the marker of `values.unchanged`, which takes the value of the key's previous version. If there is
+none, or it is a deletion, the key has no row. Rows up to the source table's last truncation count as deleted. Both
+rules are applied whenever deltas are merged, so replays give the same table in any order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any
+
+import sqlalchemy as sa
+from sqlalchemy import ColumnElement, Connection, FromClause, Table, and_, case, func, or_, select, tuple_
+from sqlalchemy.dialects.postgresql import JSONB
+
+from ratchet.ledger.requests import among
+from ratchet.ledger.schema import targets
+from ratchet.sinks.key_search import KeySearch
+from ratchet.sinks.keys import count_rows, same_keys, temporary, txid_of_key
+from ratchet.sinks.planning import Query, by_index
+from ratchet.sinks.port import Applied, Delta, Taken, Touched
+from ratchet.sinks.revisions import exchanged
+from ratchet.sinks.types import DELETED, TXID, sql_type
+from ratchet.sinks.upsert import Upsert
+from ratchet.spec.columns import Column
+from ratchet.values.unchanged import marker_of, sql_text
+
+if TYPE_CHECKING:
+    import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]
+
+Position = tuple[int, int]
+"""A txid and an offset."""
+Searches = Callable[[FromClause, Column], Sequence[Query]]
+"""Selects a row's previous value of a column. The first query that has a result decides."""
+_FIRST = sa.literal_column("1", sa.Integer)
+
+
+@dataclass(frozen=True)
+class _MarkedDelta(Delta):
+    """A load in which some rows have the marker."""
+
+
+class ChangeTable(Upsert, frozen=True):
+    """The working sink of an Upsert without `order` that reads a connector's topic.
+
+    `ratchet.targets.changes` is null until its deltas need these rules. It then has the position of the last
+    `truncation`, and the transactions in which an operator has accepted `unresolved` rows.
+    """
+
+    def to_store(self, rows: pa.Table) -> pa.Table:  # pyright: ignore[reportUnknownParameterType, reportUnknownMemberType]
+        """Also keep the earlier rows of a key that its last one takes values from."""
+        from ratchet.sinks import unchanged_rows
+
+        masks = unchanged_rows.find(rows, self.fields)  # pyright: ignore[reportUnknownMemberType, reportUnknownArgumentType]
+        return self._last_rows(rows, list(masks.values()))  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType, reportUnknownArgumentType]
+
+    def fold(self, conn: Connection, of: Delta) -> Applied:
+        deltas, is_own = self.delta.c, self.delta.c["_txid"] == of.txid
+        if of.truncation is not None:
+            if of.awaited_as is not None:
+                exchanged.note(conn, of.pipeline, self.table, (of.txid, 0), select(*self.target.c[*self.key_names]))
+            conn.execute(self.target.delete())
+            self._note(conn, truncation=[of.txid, of.truncation])
+        if not (of.rows.count and self._has_markers(conn, of.txid)):
+            return super().fold(conn, of)
+        self._note(conn)
+        self._check_delta(conn, of)
+        # A key that is deleted and then returns without its values must not keep its old row.
+        deleted = select(*deltas[*self.key_names]).where(is_own, deltas[DELETED.name]).subquery()
+        for deletion in KeySearch.indexed(conn, self.target, self.key_names, deleted).deletions(deleted):
+            conn.execute(deletion)
+        # Previous values are searched for once for each row.
+        with by_index(conn):
+            return super().fold(conn, _MarkedDelta(**vars(of)))
+
+    def _fold_in_bulk(self, conn: Connection, of: Delta) -> Applied | None:
+        return None if isinstance(of, _MarkedDelta) or of.truncation is not None else super()._fold_in_bulk(conn, of)
+
+    def _loaded(self, merged: FromClause, of: Delta) -> Query:
+        """Earlier transactions' values come from the table, so that a load does not depend on the history."""
+        if not isinstance(of, _MarkedDelta):
+            rows = Upsert.living(self, merged)
+            return rows if of.truncation is None else rows.where(merged.c["_offset"] > of.truncation)
+
+        def searches(rows: FromClause, column: Column) -> list[Query]:
+            stored = self.target.alias()
+            in_table = select(stored.c[column.name]).where(self._is_same_key(stored, rows))
+            return [self._previous(self.delta, rows, column, of.txid), in_table]
+
+        return Upsert.living(self, self._settled(merged, searches))
+
+    def living(self, reduced: FromClause) -> Query:
+        return super().living(self.settled(reduced))
+
+    def settled(self, reduced: FromClause) -> FromClause:
+        """Fill in the values of keys' last versions, and omit those that are truncated or lack a value."""
+        return self._settled(reduced, self._in(self.delta))
+
+    def state_of(self, conn: Connection, versions: FromClause) -> Query:
+        saved = temporary(conn, self._named("versions"), versions.c)
+        conn.execute(sa.insert(saved).from_select(saved.c.keys(), select(versions)))
+        sa.Index(self._named("versions_keys"), *saved.to_metadata(sa.MetaData()).c[*self.key_names]).create(conn)
+        count_rows(conn, saved)
+        return super().living(self._settled(self.reduced(saved, self._names).subquery(), self._in(saved)))
+
+    def kept_in_base(self, reduced: FromClause) -> Query:
+        """A row that lacks a value stays, so that it is still reported."""
+        return super().kept_in_base(self._filled(reduced, self._in(self.delta)))
+
+    def merge(self, conn: Connection, after: int, until: int) -> int:
+        txid, offset = self.truncation(conn)
+        is_gone = self.delta.c["_txid"] <= min(txid, until), _position(self.delta) <= (txid, offset)
+        truncated = conn.execute(self.delta.delete().where(*is_gone)).rowcount if after < txid else 0
+        return truncated + super().merge(conn, after, until)
+
+    def replace(self, conn: Connection, of: Delta, head: int) -> Touched:
+        """With a `truncation`, the caller holds the pipeline's lock."""
+        if of.truncation is not None:
+            self._note(conn, truncation=[of.txid, of.truncation])
+        return super().replace(conn, of, head)
+
+    def _also_touched(self, of: Delta) -> list[Query]:
+        if of.truncation is None:
+            return []
+        return [select(*self.target.c[*self.key_names]).where(_position(self.target) < (of.txid, of.truncation))]
+
+    def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
+        if self._has_markers(conn, of.txid):
+            self._note(conn)
+        return super().refold(conn, of, left, head)
+
+    def truncation(self, conn: Connection) -> Position:
+        """Return the position of the last truncation that was applied, or zeros."""
+        txid, offset = self._notes(conn).get("truncation", (0, 0))
+        return txid, offset
+
+    def accepted_txids(self, conn: Connection) -> list[int]:
+        """Return the transactions in which an operator has accepted `unresolved` rows."""
+        return self._notes(conn).get("unresolved", [])
+
+    def accept_unresolved(self, conn: Connection, txid: int) -> None:
+        self._note(conn, unresolved=sorted({*self.accepted_txids(conn), txid}))
+
+    def unresolved(self, conn: Connection, txids: Collection[int], head: int) -> tuple[int, int, str] | None:
+        """Return the partition, offset and column of a key's last change that gives no row, for lack of a value."""
+        deltas, later, stored = self.delta, self.delta.alias(), self.target
+        if not self._fillable:
+            return None
+        column = case(*((deltas.c[each.name] == _marker(each), each.name) for each in self._fillable))
+        is_later = _position(later) > _position(deltas), txid_of_key(later).between(deltas.c["_txid"], head)
+        query = select(deltas.c["_partition"], deltas.c["_offset"], column).where(
+            among(deltas.c["_txid"], list(txids)),
+            self._is_marked(deltas),
+            self._is_after_truncation(deltas),
+            *(
+                # As subqueries these are always index searches.
+                select(_FIRST).where(self._is_same_key(rows, deltas), *also).limit(1).scalar_subquery().is_(None)
+                for rows, also in ((stored, ()), (later, is_later))
+            ),
+        )
+        with by_index(conn):
+            row = conn.execute(query.limit(1)).first()
+        return None if row is None else (row[0], row[1], row[2])
+
+    def without_previous_value(self, conn: Connection, keys: FromClause) -> list[tuple[int, int, int]]:
+        """Return the txid, partition and offset of these keys' rows whose values the deltas no longer give."""
+        stored = KeySearch.indexed(conn, self.target, self.key_names, keys).rows(keys)
+        is_row = self._is_same_key(self.delta, stored), txid_of_key(self.delta) == stored.c["_txid"]
+        versions = select(self.delta).where(*is_row, self.delta.c["_offset"] == stored.c["_offset"]).subquery()
+        rows = self._filled(versions, self._in(self.delta))
+        query = select(rows.c["_txid"], rows.c["_partition"], rows.c["_offset"]).where(self._is_marked(rows))
+        return [(txid, partition, offset) for txid, partition, offset in conn.execute(query)]
+
+    def has_marker_at(self, conn: Connection, txid: int, partition: int, offset: int) -> bool:
+        is_record = tuple_(*self.delta.c["_partition", "_offset"]) == (partition, offset)
+        return self._has_markers(conn, txid, is_record)
+
+    @property
+    def _fillable(self) -> list[Column]:
+        return [column for column in self.fields if marker_of(column.type) is not None]
+
+    def _has_markers(self, conn: Connection, txid: int, *conditions: ColumnElement[bool]) -> bool:
+        if not self._fillable:
+            return False
+        marked = select(_FIRST).where(self.delta.c["_txid"] == txid, self._is_marked(self.delta), *conditions)
+        with by_index(conn):
+            return conn.scalar(marked.limit(1)) is not None
+
+    def _is_marked(self, rows: FromClause) -> ColumnElement[bool]:
+        is_marker = or_(sa.false(), *(rows.c[column.name] == _marker(column) for column in self._fillable))
+        return and_(~rows.c[DELETED.name], is_marker.self_group().is_(True))
+
+    def _is_same_key(self, one: FromClause, other: FromClause) -> ColumnElement[bool]:
+        # A null in a key is a bad row.
+        return same_keys(one, other, self.key_names)[0]
+
+    def _is_after_truncation(self, rows: FromClause) -> ColumnElement[bool]:
+        parts = (targets.c.changes["truncation"][number].astext.cast(sa.BigInteger) for number in (0, 1))
+        stored = (func.coalesce(select(each).where(self._is_target).scalar_subquery(), 0) for each in parts)
+        return _position(rows) > tuple_(*stored)
+
+    def _previous(self, table: Table, rows: FromClause, column: Column, txid: int | None = None) -> Query:
+        """Select the value of the last earlier version that has one, in one transaction or in all."""
+        versions, marker = table.alias(), _marker(column)
+        value, is_deletion, indexed = versions.c[column.name], versions.c[DELETED.name], txid_of_key(versions)
+        query = select(case((is_deletion, marker), else_=value)).where(
+            self._is_same_key(versions, rows),
+            indexed <= rows.c[TXID.name] if txid is None else indexed == txid,
+            _position(versions) < _position(rows),
+            self._is_after_truncation(versions),
+            is_deletion | value.is_distinct_from(marker),
+        )
+        return query.order_by(indexed.desc(), versions.c["_offset"].desc()).limit(1)
+
+    def _in(self, table: Table) -> Searches:
+        return lambda rows, column: [self._previous(table, rows, column)]
+
+    def _filled(self, rows: FromClause, searches: Searches) -> FromClause:
+        values: dict[str, ColumnElement[Any]] = dict(rows.c.items())
+        for column in self._fillable:
+            value, marker = rows.c[column.name], _marker(column)
+            # A null is a value too, as in a column that was added later, so each search returns a whole row.
+            previous: ColumnElement[Any] = marker
+            for search in reversed(searches(rows, column)):
+                search = search.correlate(rows)
+                previous = case((search.exists(), search.scalar_subquery()), else_=previous)
+            values[column.name] = case((and_(value == marker, ~rows.c[DELETED.name]), previous), else_=value)
+        query = select(*(value.label(name) for name, value in values.items())).where(self._is_after_truncation(rows))
+        # OFFSET keeps PostgreSQL from repeating the searches for each use of a column.
+        return query.offset(sa.literal_column("0")).subquery()
+
+    def _settled(self, rows: FromClause, searches: Searches) -> FromClause:
+        filled = self._filled(rows, searches)
+        return select(filled).where(~self._is_marked(filled)).subquery()
+
+    @property
+    def _is_target(self) -> ColumnElement[bool]:
+        return tuple_(targets.c.schema, targets.c.name) == self.table
+
+    def _notes(self, conn: Connection) -> dict[str, list[int]]:
+        return conn.scalar(select(targets.c.changes).where(self._is_target)) or {}
+
+    def _note(self, conn: Connection, **notes: list[int]) -> None:
+        """The caller holds the pipeline's lock."""
+        merged = func.coalesce(targets.c.changes, sa.cast({}, JSONB)).op("||")(sa.cast(notes, JSONB))
+        is_new = targets.c.changes.is_distinct_from(merged.self_group())
+        conn.execute(targets.update().where(self._is_target, is_new).values(changes=merged))
+
+
+@lru_cache(maxsize=4096)
+def working(declaration: Upsert) -> Upsert:
+    """Return the sink that does the work of a validated Upsert of a connector's topic."""
+    is_plain = type(declaration) is Upsert and not declaration.order
+    return ChangeTable.model_construct(**dict(declaration)) if is_plain else declaration
+
+
+def _position(rows: FromClause) -> ColumnElement[Any]:
+    return tuple_(txid_of_key(rows), rows.c["_offset"])
+
+
+def _marker(column: Column) -> ColumnElement[Any]:
+    marker = marker_of(column.type)
+    assert marker is not None
+    kind = sql_type(column.type)
+    return sa.cast(sa.literal(sql_text(marker), sa.Text), sa.Text if isinstance(kind, sa.Text) else kind)
