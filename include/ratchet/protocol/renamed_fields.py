@@ -22,10 +22,10 @@ def check(conn: Connection, line: Line, row: Transaction) -> None:
     # `line` may precede other commits of the same group.
     histories = read(conn, row.pipeline)
     for topic, each in findings.items():
-        history = histories.setdefault(topic, History())
+        history = histories.get(topic, History())
         if renames := history.renames(each):
             raise Refused(_describe(line, *min(renames.items(), key=lambda rename: rename[1].time)))
-        history.add(each)
+        histories[topic] = history.extended(each)
     stored = field_history.to_json(histories)
     conn.execute(update(pipelines).where(pipelines.c.pipeline == row.pipeline).values(field_history=stored))
     conn.execute(update(slices).where(*voted).values(field_history=None))

@@ -51,7 +51,7 @@ class Findings:
         self.seen_before |= other.seen_before
 
 
-@dataclass
+@dataclass(frozen=True)
 class History:
     """The fields of one topic's committed records."""
 
@@ -76,12 +76,14 @@ class History:
                 result[path] = lack._replace(others=new)
         return result
 
-    def add(self, findings: Findings) -> None:
-        for path, times in findings.first.items():
-            self.counts[path] = min(self.counts.get(path, 0) + len(times), ENOUGH)
-        self.optional |= findings.lacks.keys()
-        self.nullable |= findings.nullable
-        self.known |= set(sorted(findings.seen - self.known)[: _MAX_KNOWN - len(self.known)])
+    def extended(self, findings: Findings) -> History:
+        counts = {path: min(self.counts.get(path, 0) + len(times), ENOUGH) for path, times in findings.first.items()}
+        return History(
+            self.counts | counts,
+            self.optional.union(findings.lacks),
+            self.nullable | findings.nullable,
+            self.known.union(sorted(findings.seen - self.known)[: _MAX_KNOWN - len(self.known)]),
+        )
 
 
 def to_json(by_topic: Mapping[str, Findings] | Mapping[str, History]) -> dict[str, Any]:
