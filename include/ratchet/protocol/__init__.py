@@ -1,4 +1,4 @@
 """The protocol: plan, begin, claims, leases, deadlines, halts, turns, votes, gates, commit, revision, compaction.
 
-Imports: checks, destinations, errors, ledger, logs, sinks, source, spec, values.
+Imports: checks, destinations, errors, formats, ledger, logs, sinks, source, spec, values.
 """
