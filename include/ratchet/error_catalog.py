@@ -454,7 +454,7 @@ EXPLAINED = (
         errors.UnappliedChange,
         "A change cannot be applied to an `Upsert`.",
         "The record named in the message changes or deletes a source row, but it was rejected, and no later record "
-        "of its transaction replaces the row. The sink would keep the old row.",
+        "of its transaction replaces the row, so the sink would keep the old one.",
         "the slice is rejected and nothing is committed; the pipeline halts after `max_failures` runs",
         (
             "Correct the spec as the message says, deploy it, and run `ratchet retry NAME` if the pipeline is halted.",
