@@ -55,7 +55,6 @@ nav:
       - guides/periods.md
       - guides/formats.md
       - guides/debezium.md
-      - guides/mirror.md
       - guides/starting-offsets.md
       - guides/kafka-connect.md
       - Destinations:
@@ -102,7 +101,6 @@ nav:
       - reference/scheduling.md
       - reference/transaction-sizes.md
       - reference/replay.md
-      - reference/mirror-checks.md
       - reference/connections.md
       - reference/destinations.md
       - reference/errors.md

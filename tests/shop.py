@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from ratchet.dev.stack import CHECKOUT
 from ratchet.testing import Record
 
-HISTORY_VIEW = (CHECKOUT / "docs/guides/mirror.md").read_text().rpartition("```sql")[2].partition("```")[0]
+HISTORY_VIEW = (CHECKOUT / "docs/guides/debezium.md").read_text().rpartition("```sql")[2].partition("```")[0]
 
 
 def event(table, op, key, second, **row):

@@ -66,7 +66,7 @@ def test_reselection_supplies_unchanged_large_values(worker, rig, source, init):
         capture.wait("large", 3)
         drain(rig, spec)
     assert "ReselectColumnsPostProcessor" in ratchet("status", "shop")
-    properties = blocks_of("mirror.md", "### Reselect large values")[0].text
+    properties = blocks_of("debezium.md", "### Reselect large values")[0].text
     with capture.running(re.findall("(.+)=(.+)", properties)):
         query(source, "update large set n = 10 where id = 2")
         capture.wait("large", 4)

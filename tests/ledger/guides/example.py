@@ -71,13 +71,19 @@ def blocks_of(page: str, heading: str | None = None, replacements: Mapping[str, 
 
 @contextmanager
 def opening(
-    page: str, server: str, replacements: Mapping[str, str] | None = None, query: Query | None = None, **options: Any
+    page: str,
+    server: str,
+    replacements: Mapping[str, str] | None = None,
+    query: Query | None = None,
+    *,
+    heading: str | None = None,
+    **options: Any,
 ) -> Iterator[Sandbox]:
     """Run and check the page's opening example, and yield its sandbox.
 
     `replacements` change texts such as paths, `query` runs the SQL outside the ledger, and `options` go to Sandbox.
     """
-    blocks = blocks_of(page, replacements=replacements)
+    blocks = blocks_of(page, heading, replacements)
     first = next(at for at, block in enumerate(blocks) if block.is_spec)
     setup = "".join(block.text for block in blocks[:first] if block.language == "sql")
     with _importable(blocks), Sandbox(blocks[first].spec(), server, setup=setup, **options) as box:

@@ -17,7 +17,7 @@ class Debezium(RegistryFormat, frozen=True):
     """Each value is a Debezium change event: JSON with or without an embedded schema, or Avro with a schema registry.
 
     Inserts, updates and snapshot reads produce the `after` row. A delete event deletes the `before` row. Tombstones and
-    message events produce no row. A truncate event becomes a dead letter.
+    message events produce no row. A truncate event deletes the earlier rows of an Upsert.
     """
 
     kind: Literal["debezium"] = "debezium"
