@@ -463,6 +463,18 @@ EXPLAINED = (
         ),
     ),
     Explanation(
+        errors.UnsortableOrder,
+        "The `order` of an `Upsert` is text that does not sort by its meaning.",
+        "The `order` is a `string`, and the record named in the message has a number or time that would lose to an "
+        'older one, as `"10"` loses to `"9"`.',
+        "the slice is rejected and nothing is committed; the pipeline halts after `max_failures` runs",
+        (
+            "Declare the column as a number or timestamp, and give the sink a new name if it has rows.",
+            "Deploy the change, run `ratchet migrate`, and run `ratchet retry NAME` if the pipeline is halted.",
+            "Fill the new sink with `ratchet replay NAME --stale`.",
+        ),
+    ),
+    Explanation(
         errors.DestinationUnreachable,
         "A destination is unreachable.",
         "A destination does not respond when a commit task or maintenance delivers committed rows.",

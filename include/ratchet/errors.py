@@ -205,6 +205,12 @@ class UnappliedChange(BadRow):
     code = "RAT-510"
 
 
+class UnsortableOrder(BadRow):
+    """An Upsert's order is text that does not sort by its meaning; declare it as a number or timestamp."""
+
+    code = "RAT-511"
+
+
 class EngineLost(RatchetError):
     """Spark, one of its workers or the connection to it went away; nothing was voted, the slice is tried again."""
 

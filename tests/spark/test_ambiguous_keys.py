@@ -6,6 +6,7 @@ import psycopg
 import pytest
 
 from ratchet import Debezium, First, Json, KafkaConnect, Pipeline, Sql, Topic, Upsert
+from ratchet.errors import UnsortableOrder
 from ratchet.operate import verify
 from ratchet.operate.migrate import migrate
 from ratchet.spark.execution import intake
@@ -57,3 +58,14 @@ def test_empty_ids_are_rejected(rig, transform):
     (work,) = rig.begin(spec)
     assert rig.run(spec, work).sinks["events"].rows == 1
     assert sorted(row["_offset"] for row in rig.written(work, DEAD_LETTERS)) == [0, 2]
+
+
+@pytest.mark.parametrize("transform", [None, Sql(latest="select * from records")])
+def test_numbers_in_a_text_order_are_refused(rig, transform):
+    source = Topic(rig.topic(), value=Json("id int, v string"))
+    sink = Upsert("latest", key="id int", columns="v string", order="v")
+    spec = Pipeline(name="p", source=source, transform=transform, sinks=[sink], on_bad_row="dead_letter")
+    rig.send(source.name, *encoded({"id": 1, "v": each} for each in ("9", "10")))
+    (work,) = rig.begin(spec)
+    with pytest.raises(UnsortableOrder, match="offset 1: sink 'latest': its order v"):
+        rig.run(spec, work)

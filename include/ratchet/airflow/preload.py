@@ -37,6 +37,7 @@ _FOR_TASKS = (
     "ratchet.airflow.requests",
     "ratchet.airflow.trigger",
     "ratchet.checks.postgres_tables",
+    "ratchet.checks.text_order",
     "ratchet.operate.attention",
     "ratchet.operate.effects",
     "ratchet.operate.runs.runner",

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from pydantic import BaseModel
 
-from ratchet.errors import SpecError
+from ratchet.errors import BadRow, SpecError
 from ratchet.spec.columns import Column
 
 if TYPE_CHECKING:
@@ -30,6 +30,8 @@ class Rule(BaseModel, ABC, frozen=True, extra="forbid"):
     name: ClassVar[str]
     checks_aggregates: ClassVar[bool] = True
     """False if one row says nothing about its key's total. An Accumulate then passes only its key in `columns`."""
+    halts_with: ClassVar[type[BadRow] | None] = None
+    """If set, a violation raises this error whatever `on_bad_row` says, so the verdict may depend on other rows."""
 
     @classmethod
     def __pydantic_init_subclass__(cls, **kwargs: Any) -> None:

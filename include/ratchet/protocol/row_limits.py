@@ -37,7 +37,7 @@ def current(conn: Connection | None, spec: Pipeline, reports: Reports | None = N
 
     A destination's limits come from `reports`, else from its last report in the ledger, else from the spec alone.
     """
-    known, limits = _known(conn, spec), _of_sinks(conn, spec)
+    known, limits = _known(conn, spec), [*_of_sinks(conn, spec), *_of_orders(conn, spec)]
     reports = {**{address: row.limits for address, row in known.items() if row.limits}, **(reports or {})}
     for destination, owner in _attached(spec, known):
         report = reports.get(destination.address)
@@ -142,8 +142,13 @@ def _committed(pipeline: Param, txid: Param) -> Executable:
 
 def _combined(parts: Sequence[Transaction]) -> RowLimits:
     stored = [(part.releases or "", RowLimits.from_json(part.row_limits)) for part in parts]
+    # The verdict on a text order depends on the other rows, and must not prevent an erasure or a verification.
     return RowLimits(
-        alternatives=tuple(limits for _, each in stored for limits in each.alternatives),
+        alternatives=tuple(
+            tuple(limit for limit in limits if limit.rule["rule"] != "text_order")
+            for _, each in stored
+            for limits in each.alternatives
+        ),
         dead_letter=any(each.dead_letter for _, each in stored),
         filters=tuple(text for text, each in stored for _ in each.alternatives),
     )
@@ -154,6 +159,12 @@ def _of_sinks(conn: Connection | None, spec: Pipeline) -> list[RowLimit]:
     from ratchet.checks.postgres_tables import sink_rules
 
     return [RowLimit(s.name, None, rule.to_json()) for s in all_sinks_of(spec)[:-1] for rule in sink_rules(s, conn)]
+
+
+def _of_orders(conn: Connection | None, spec: Pipeline) -> list[RowLimit]:
+    from ratchet.checks.text_order import order_rules
+
+    return [RowLimit(s.name, None, rule.to_json()) for s in all_sinks_of(spec) for rule in order_rules(s, conn)]
 
 
 def _known(conn: Connection | None, spec: Pipeline) -> dict[str, DestinationRow]:

@@ -10,6 +10,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from ratchet.checks import text_order  # noqa: F401  # pyright: ignore[reportUnusedImport]: registers its rule
 from ratchet.checks.rule import Rule
 from ratchet.destinations.stored_rules import restore_rule
 from ratchet.errors import BadRow, TransformError
@@ -80,15 +81,28 @@ class Screen:
         findings: list[Finding] = []
         for alternative, rules in enumerate(self._rules):
             errors = {index: _error(f"sink {name!r}", reason) for index, reason in unfit.items()}
-            _apply([(limit, rule) for limit, rule in rules if limit.sink == name], sink, state, errors)
+            own = [(limit, rule) for limit, rule in rules if limit.sink == name]
+            _apply([pair for pair in own if not pair[1].halts_with], sink, state, errors)
             for totals in (each for each in self._totals if each.derived_from == name):
                 _apply_to_totals([pair for pair in rules if pair[0].sink == totals.name], totals, rows, errors)
+            self._halt([pair for pair in own if pair[1].halts_with], sink, state, errors)
             for index, error in errors.items():
                 partition, offset = rows["_partition"][index].as_py(), rows["_offset"][index].as_py()
                 if partition is None or offset is None:
                     raise self.foreign_row()
                 findings.append(Finding(alternative, partition, offset, error))
         return rows, findings
+
+    def _halt(self, rules: Sequence[tuple[RowLimit, Rule]], sink: Sink, rows: pa.Table, bad: Collection[int]) -> None:
+        """Raise the error of the first rule that the rows outside `bad` violate."""
+        rows = rows.take(np.delete(np.arange(rows.num_rows), list(bad))) if rules and bad else rows
+        for limit, rule in rules:
+            for index, reason in rule.violations(rows, sink.declared):
+                partition, offset = rows["_partition"][index].as_py(), rows["_offset"][index].as_py()
+                if partition is None or offset is None:
+                    raise self.foreign_row()
+                record = f"record {self._topics.said(partition)} offset {offset}"
+                raise (rule.halts_with or BadRow)(f"{record}: {limit.holder}: {reason}")
 
     def decide(self, findings: Iterable[Finding]) -> dict[Position, str]:
         """Return the error of each bad record, given the findings on all of its rows in any order.
