@@ -62,8 +62,8 @@ class QueryPlan:
     @classmethod
     def of(cls, outputs: Iterable[DataFrame]) -> QueryPlan:
         """Plan all outputs in one request, without running them."""
-        query = reduce(lambda a, b: a.union(b), (rows.selectExpr("to_json(struct(*))") for rows in outputs))
         try:
+            query = reduce(lambda a, b: a.union(b), (rows.selectExpr("to_json(struct(*))") for rows in outputs))
             text = explain(query)
         except PySparkException as error:
             if is_of_the_engine(error):

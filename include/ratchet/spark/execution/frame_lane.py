@@ -14,6 +14,7 @@ from pyspark.sql import functions as F
 from ratchet.ledger.work import SinkVote, SliceWork
 from ratchet.sinks.lookup import applies_whole_stream, sink_of, sinks_of
 from ratchet.sinks.writer import Into, Written, vote_for
+from ratchet.spark import rounded_decimals
 from ratchet.spark.batch_limits import MAX_ROW_BYTES, batch_limits
 from ratchet.spark.execution.frame_deletions import FrameDeletions
 from ratchet.spark.execution.frame_probe import FrameProbe
@@ -107,7 +108,12 @@ def apply_transform(
     """Add `_txn_time` to valid records and transform them. See `run_statements` for `numbered`."""
     probe = _probe(spec, txn_time, good)
     records, rejected = FrameStreams(spec, probe).split(probe.records)
-    result = FrameDeletions(spec, records, probe).apply(_call_transform(spec, records, numbered))
+    result = _call_transform(spec, records, numbered)
+    if result and rounded_decimals.may_pad(spec):
+        guarded = rounded_decimals.guarded(spec, records, QueryPlan.of(result.values()).analyzed)
+        if guarded is not records:
+            records, result = guarded, _call_transform(spec, guarded, numbered)
+    result = FrameDeletions(spec, records, probe).apply(result)
     if rejected is not None and DEAD_LETTERS in result:
         own = result[DEAD_LETTERS]
         # `letters_of` and `rows_of` report a missing column.
