@@ -128,3 +128,23 @@ def test_partitions_are_ordered_by_time():
         return [*History().renames(findings)]
 
     assert renames(5) == [] and renames(500) == ["amount"]
+
+
+@pytest.mark.parametrize(
+    ("corrected", "expected"),
+    [(totals("amount int from Amount or amount"), 5), (totals(ignored=["Amount"]), None)],
+)
+def test_misspelled_field_is_refused_in_its_first_load(sandbox, corrected, expected):
+    box = sandbox(totals())
+    with pytest.raises(Refused, match="no record has the field amount, but some have Amount.*from Amount or amount"):
+        box.commit([{"id": 1, "Amount": 5}])
+    box.deploy(corrected)
+    box.commit()
+    assert tuples(box, "select amount_sum, n from sums") == [(expected, 1)]
+
+
+def test_kinds_of_events_may_spell_a_field_differently(sandbox):
+    box = sandbox(log("user_id int"))
+    box.commit([{"userId": 1}, {"user_id": 2}])
+    box.commit([{"userId": 3}])
+    assert tuples(box, "select count(*), count(user_id) as ids from log") == [(3, 1)]

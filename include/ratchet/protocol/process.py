@@ -10,6 +10,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, Vote, counted
 from ratchet.logs import get_logger
+from ratchet.protocol.renamed_fields import check_spelling
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.votes import Cast, cast_vote, vote_no
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -43,6 +44,10 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
     """
     try:
         vote = _run_job(ledger, spec, work, run)
+        reports = [Drift.from_json(each) for each in vote.drift]
+        if work.field_history is not None:
+            for drift in reports:
+                check_spelling(drift, work.field_history)
     except Refused as refused:
         vote_no(ledger, work.token, str(refused))
         raise
@@ -50,7 +55,6 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
         # The next epoch reads the limits and the spec's option again.
         vote_no(ledger, work.token, str(error).removeprefix(f"{spec.name}: "), error.code)
         raise
-    reports = [Drift.from_json(each) for each in vote.drift]
     if vote.absent and spec.source.ignored_fields:
         reported = {each.column for drift in reports for each in drift.vanished}
         reported |= {column.name for column in spec.source.key_columns}

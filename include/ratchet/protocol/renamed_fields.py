@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
+
 from sqlalchemy import Connection, select, update
 
 from ratchet.errors import Refused
@@ -9,6 +12,7 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import pipelines, slices
 from ratchet.spec.quoting import python_fragment
 from ratchet.values import field_history
+from ratchet.values.drift import Drift
 from ratchet.values.field_history import History, Lack
 
 
@@ -29,6 +33,24 @@ def check(conn: Connection, line: Line, row: Transaction) -> None:
     stored = field_history.to_json(histories)
     conn.execute(update(pipelines).where(pipelines.c.pipeline == row.pipeline).values(field_history=stored))
     conn.execute(update(slices).where(*voted).values(field_history=None))
+
+
+def check_spelling(drift: Drift, histories: Mapping[str, History]) -> None:
+    """Raise Refused if the first load of a declared field finds it only in another case or with other separators."""
+    history = histories.get(drift.topic, History())
+    loaded = {name for path in (*history.counts, *history.optional) for name in path.split(" or ")}
+    undeclared = {_letters(each.field): each.field for each in drift.undeclared}
+    for field in (each.field for each in drift.vanished if loaded.isdisjoint(each.field.split(" or "))):
+        if other := undeclared.get(_letters(field)):
+            raise Refused(
+                f"topic {drift.topic}: no record has the field {field}, but some have {other}, so its column would be "
+                f"null. Declare the column `… from {python_fragment(other)} or {python_fragment(field)}`, or list "
+                f"an unrelated field in Topic(ignored_fields=[{other!r}])"
+            )
+
+
+def _letters(name: str) -> str:
+    return re.sub(r'[-_ "]', "", name).casefold()
 
 
 def read(conn: Connection, pipeline: str) -> dict[str, History]:
