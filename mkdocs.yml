@@ -68,7 +68,7 @@ nav:
           - guides/destinations/object-stores.md
       - guides/direct-writes.md
       - guides/participants.md
-      - guides/bad-rows.md
+      - guides/bad-records.md
       - guides/schema-changes.md
       - guides/querying.md
       - guides/incremental.md
@@ -83,7 +83,6 @@ nav:
       - operations/ui.md
       - operations/runbook.md
       - operations/replay.md
-      - operations/release.md
       - operations/preview.md
       - operations/changes.md
       - operations/kept-records.md

@@ -39,7 +39,7 @@ class First(Keyed, frozen=True):
     kind: Literal["first"] = "first"
     key: str
     """The columns that identify an event, as `"event_id string"`. They are `not null`, so a row without an id is a [bad
-    row](../guides/bad-rows.md) and not a duplicate."""
+    row](../guides/bad-records.md) and not a duplicate."""
     columns: str = ""
     """The other columns, if any."""
     _check = field_validator("key")(sink_columns)

@@ -99,7 +99,7 @@ class KafkaTopics(_KafkaDestination, frozen=True):
     """A list of the topics, which must exist. Changing it makes a new destination."""
     kind: Literal["kafka_topics"] = "kafka_topics"  # pyright: ignore[reportIncompatibleVariableOverride]
     by: str
-    """The string column with each row's topic. A row with another value is a [bad row](../guides/bad-rows.md)."""
+    """The string column with each row's topic. A row with another value is a [bad row](../guides/bad-records.md)."""
 
     if TYPE_CHECKING:
 
