@@ -148,3 +148,10 @@ def test_kinds_of_events_may_spell_a_field_differently(sandbox):
     box.commit([{"userId": 1}, {"user_id": 2}])
     box.commit([{"userId": 3}])
     assert tuples(box, "select count(*), count(user_id) as ids from log") == [(3, 1)]
+
+
+def test_sent_null_does_not_hide_a_rename_in_its_batch(sandbox):
+    box = sandbox(totals())
+    box.commit(OLD)
+    with pytest.raises(Refused, match="lacks the field amount"):
+        box.commit([{**OLD[0], "amount": None}, *[NEW] * 200])

@@ -60,11 +60,15 @@ class FieldWatch:
                 is_nullable = path in history.nullable or path in findings.nullable
                 if not cells.null_count or (is_nullable and not has_new_field):
                     continue
-                row = int(owners[np.flatnonzero(np.asarray(cells.is_null()))[-1 if is_nullable else 0]])
-                record = reopened(row, row + 1)
-                if not parent and column.name not in record.beside:
+                first_null, last_null = map(int, owners[np.flatnonzero(np.asarray(cells.is_null()))[[0, -1]]])
+                row = last_null if is_nullable else first_null
+                if not parent and column.name not in reopened(row, row + 1).beside:
+                    # This null was sent, but a later one may not have been.
                     findings.nullable.add(path)
-                    continue
+                    is_nullable, row = True, last_null
+                    if not has_new_field or column.name not in reopened(row, row + 1).beside:
+                        continue
+                record = reopened(row, row + 1)
                 # A member's null may have been sent, so only a new member of the same struct suggests a rename.
                 others = (name for name in record.undeclared if name.startswith(parent))
                 names = {digest(name): "" if self._private else ascii(name)[1:-1][:200] for name in sorted(others)[:50]}
