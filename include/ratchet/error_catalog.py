@@ -439,13 +439,13 @@ EXPLAINED = (
         ),
     ),
     Explanation(
-        errors.MisreadTime,
-        "A time would be stored in the wrong unit or zone.",
-        "The record named in the message has a number that is no Unix time in the declared unit, or a time without a "
-        "zone that decides dates outside UTC.",
+        errors.MisreadValue,
+        "A time or decimal may be stored in the wrong unit, zone or scale.",
+        "The record named in the message has a number that is no Unix time in the declared unit, a time without a "
+        "zone that decides dates outside UTC, or a connector's decimal without a schema.",
         "the slice is rejected and nothing is committed; the pipeline halts after `max_failures` runs",
         (
-            "Declare the unit, pattern or `timezone` that the message names.",
+            "Declare the unit, pattern, `timezone` or `decimals` that the message names.",
             "Deploy the change, and run `ratchet retry NAME` if the pipeline is halted.",
             "If earlier records were misread too, run `ratchet replay NAME --stale`.",
         ),

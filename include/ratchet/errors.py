@@ -193,8 +193,8 @@ class BadRow(TransformError):
     code = "RAT-508"
 
 
-class MisreadTime(BadRow):
-    """A record's time would be stored in the wrong unit or zone; declare the one that the producer uses."""
+class MisreadValue(BadRow):
+    """A time or decimal may be stored in the wrong unit, zone or scale; declare the one that the producer uses."""
 
     code = "RAT-509"
 

@@ -26,7 +26,7 @@ from ratchet import (
     Text,
     Topic,
 )
-from ratchet.errors import MisreadTime, SpecError
+from ratchet.errors import MisreadValue, SpecError
 from ratchet.formats.envelope import Envelope
 from ratchet.formats.port import Use
 from ratchet.formats.projection import project
@@ -226,7 +226,7 @@ def pipeline(value, **options):
 def halts(spec, records):
     try:
         run(spec, records)
-    except MisreadTime as error:
+    except MisreadValue as error:
         return [str(error)]
     return []
 

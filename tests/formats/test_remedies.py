@@ -8,7 +8,7 @@ from itertools import permutations
 import pytest
 
 from ratchet import Append, Csv, Json, KafkaConnect, Pipeline, Topic
-from ratchet.errors import MisreadTime
+from ratchet.errors import MisreadValue
 from ratchet.testing import Record, run
 from ratchet.values.remedies import remedy_for
 
@@ -26,7 +26,7 @@ def read_time(value, sent, published=AT, **options):
     spec = Pipeline(name="p", source=Topic("t", value=value, **options), sinks=[Append("t", columns=str(column))])
     try:
         result = run(spec, [Record(sent, timestamp=published)])
-    except MisreadTime as error:
+    except MisreadValue as error:
         return str(error)
     return result["t"][0]["v"] if result["t"] else remedy_for(result.dead_letters[0])
 

@@ -8,7 +8,7 @@ import pytest
 from pyspark.sql import functions as F
 
 from ratchet import Accumulate, Append, Json, Pipeline, Topic
-from ratchet.errors import MisreadTime
+from ratchet.errors import MisreadValue
 from ratchet.ledger.transactions import read_transaction
 from ratchet.protocol.failures import last_code
 from ratchet.protocol.process import process_slice
@@ -86,8 +86,8 @@ def test_time_without_a_zone_votes_no(rig):
     source, sinks = Topic(topic, value=Json("at timestamp")), [Append(SINK, columns="at timestamp")]
     spec = Pipeline(name="p", source=source, sinks=sinks, event_time="at", timezone=ZONE, private=True)
     (work,) = rig.begin(spec)
-    with pytest.raises(MisreadTime, match=f"record {topic}-0 offset 1: column at has a time without a zone"):
+    with pytest.raises(MisreadValue, match=f"record {topic}-0 offset 1: column at has a time without a zone"):
         process_slice(rig.ledger, spec, work, lambda: rig.run(spec, work))
     with rig.ledger.begin() as conn:
         row = read_transaction(conn, "p", 1)
-        assert (row.state, last_code(conn, row)) == ("ABORTED", MisreadTime.code)
+        assert (row.state, last_code(conn, row)) == ("ABORTED", MisreadValue.code)

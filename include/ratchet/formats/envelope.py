@@ -16,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from ratchet.errors import MisreadValue
 from ratchet.formats.cells import Cell, Cells, storable
 from ratchet.formats.columnar import text as texts
 from ratchet.formats.columnar.arrays import Rows
@@ -27,7 +28,7 @@ from ratchet.formats.headers import last
 from ratchet.formats.key_fields import UNDECLARED
 from ratchet.formats.limit_checks import LimitChecks
 from ratchet.formats.measures import Counts, key_and_header_bytes, lengths
-from ratchet.formats.port import Decoded, TooManyRows, Use
+from ratchet.formats.port import AmbiguousValue, Decoded, TooManyRows, Use
 from ratchet.formats.topic_decoder import TopicDecoder
 from ratchet.formats.wrappers import advice
 from ratchet.spec import code
@@ -119,7 +120,7 @@ class Envelope:
     - `place_of` maps a partition to its topic and Kafka partition.
     - `was_committed` disables the topic's limits.
     - `repeat_value` fills `_record.value` in every row of a record instead of only the first.
-    - `mirrored` is passed to the value's decoder.
+    - `mirrored` and `strict` are described in `Use`.
     """
 
     def __init__(
@@ -136,14 +137,16 @@ class Envelope:
         was_committed: bool = False,
         repeat_value: bool = True,
         mirrored: bool = False,
+        strict: bool = False,
     ):
-        self._checks = None if was_committed else LimitChecks(topic, place_of or (lambda number: (topic.title, number)))
         self._repeat_value = repeat_value
         self._topics_of = topics_of or (lambda partitions: pa.array([topic.title] * len(partitions), pa.string()))
         self._types = {c.name: c.type for c in topic.columns} if private else None
         use = Use(
             "value", endpoints or {}, None if topic.is_several else topic.names[0], deletions or DeletionColumns()
         )
+        use, self._place_of = replace(use, strict=strict), place_of or (lambda number: (topic.title, number))
+        self._checks = None if was_committed else LimitChecks(topic, self._place_of)
         max_rows = None if was_committed else topic.limits.rows_per_record
         self._drift = DriftDetector(topic, private=private)
         value_use = replace(use, max_rows=max_rows, watch=self._drift.watch, mirrored=mirrored)
@@ -182,7 +185,7 @@ class Envelope:
         if self._checks:
             self._checks.check_records(batch)
         try:
-            decoded = self._decoder.decode(batch)
+            decoded = self._unambiguous(self._decoder, batch)
         except TooManyRows:
             assert self._checks is not None
             raise self._checks.error("rows_per_record", self._decoder.first_raising(batch, TooManyRows), 0) from None
@@ -196,6 +199,14 @@ class Envelope:
             self._checks.check("rows_per_record", batch, rows)
             self._checks.check("repeated_bytes", batch, repeated)
         return decoded, repeated
+
+    def _unambiguous(self, decoder: TopicDecoder, batch: pa.RecordBatch) -> Decoded:
+        try:
+            return decoder.decode(batch)
+        except AmbiguousValue as error:
+            record = decoder.first_raising(batch, AmbiguousValue)
+            topic, partition = self._place_of(record["_partition"][0].as_py())
+            raise MisreadValue(f"record {topic}-{partition} offset {record['_offset'][0]} has {error}") from None
 
     def _assemble(self, batch: pa.RecordBatch, decoded: Decoded) -> Opened:
         errors: dict[int, str] = {}
@@ -299,7 +310,7 @@ class Envelope:
         if self._key_required and keys.null_count:
             errors = dict.fromkeys(np.flatnonzero(keys.is_null().to_numpy(zero_copy_only=False)).tolist(), NO_KEY)
         if self._key_decoder is not None:
-            return self._key_by_decoder(self._key_decoder.decode(batch), keys, errors)
+            return self._key_by_decoder(self._unambiguous(self._key_decoder, batch), keys, errors)
         arrays: dict[str, pa.Array] = {}
         cut = 0
         for column in self._key_columns:

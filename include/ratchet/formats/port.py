@@ -81,6 +81,8 @@ class Use:
     """Wraps the innermost decoder, to detect schema drift."""
     mirrored: bool = False
     """Whether the sinks apply a connector's unchanged values and truncations, which are otherwise errors."""
+    strict: bool = False
+    """Whether to raise AmbiguousValue instead of assuming an encoding that the spec does not state."""
 
     def endpoint(self, connection: str) -> Endpoint:
         """Return the endpoint of a connection. Raises SettingsError if it was not provided."""
@@ -143,3 +145,7 @@ class TooManyRows(Exception):
 
 class NoRow(Exception):
     """A value is invalid. The message becomes the dead letter's error."""
+
+
+class AmbiguousValue(Exception):
+    """A value has several readings. The message follows the words "the record has", and gives the remedy."""

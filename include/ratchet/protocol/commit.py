@@ -523,6 +523,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
             updating_totals(conn, spec, now, sink, of, applied, left),
         ):
             committers.before_refold(sink, left)
+            source.before_refold(sink, of, left)
             applied[sink.name] = sink.refold(conn, of, left, line.head) | measured(conn, now, sink, of)
             source.check(sink, line.head)
     calls = {} if repaired else committers.run()

@@ -11,13 +11,14 @@ from dataclasses import dataclass, field
 from typing import Annotated, Literal, cast
 
 from pydantic import Field
-from sqlalchemy import CTE, Boolean, Connection, literal_column, select
+from sqlalchemy import CTE, Boolean, Connection, literal, literal_column, select
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
 from ratchet.sinks import delta
+from ratchet.sinks.change_table import ChangeTable
 from ratchet.sinks.planning import Query, with_estimate
 from ratchet.sinks.port import Rows, Sink
 from ratchet.spec.parts import DeclaredGate, DeclaredSink
@@ -192,6 +193,14 @@ class Condition(Gate, frozen=True):
         # Reading a spec must not load the database driver.
         from ratchet.protocol import user_plans
 
+        words = re.findall(r"\w+", self.sql.lower())
+        for name, (sink, rows) in of.tables.items():
+            if isinstance(sink, ChangeTable) and (columns := sink.marked_columns(conn, rows, words)):
+                why = (
+                    f"it reads column {columns[0].name} of {name}, whose unchanged large value an update lacks. Remove "
+                    "that column from the condition until the source sends whole rows, as with REPLICA IDENTITY FULL"
+                )
+                return {"yes": False, "why": why}
         try:
             # The expression is the spec's, which is code.
             with conn.begin_nested():
@@ -216,6 +225,9 @@ class Condition(Gate, frozen=True):
         tables: list[CTE] = []
         for name, (sink, rows) in of.tables.items():
             query = delta.select_rows(rows, sink)
+            if isinstance(sink, ChangeTable):
+                # Its delta also has the rows that unchanged values come from.
+                query = sink.one_each(query.add_columns(literal(rows.txid).label("_txid")).subquery())
             # A load must compare text as a replay does, whose staging table always has this collation.
             query = query.with_only_columns(
                 *(c.collate("C").label(c.name) if c.name in sink.unsorted_text else c for c in query.selected_columns)

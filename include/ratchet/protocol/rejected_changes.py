@@ -89,10 +89,12 @@ def _follows_offsets(spec: Pipeline) -> bool:
     return is_applied and all(sink.needs_key for sink in _guarded_sinks(spec))
 
 
-def is_accepted(conn: Connection, spec: Pipeline, txid: int) -> bool:
+def is_accepted(conn: Connection, spec: Pipeline, txid: int, words: str = "") -> bool:
+    """Return whether an operator has accepted a refusal of a load by this code, whose message had these words."""
     c = events.c
     event = c.pipeline == spec.name, c.txid == txid, c.revision == 0, c.move == ACCEPTED
-    return conn.execute(select(exists().where(*event, c.detail["code_hash"].astext == spec.code_hash))).scalar_one()
+    details = c.detail["code_hash"].astext == spec.code_hash, c.detail["accepted"].astext.contains(words)
+    return conn.execute(select(exists().where(*event, *details))).scalar_one()
 
 
 def _letters(conn: Connection, spec: Pipeline, work: SliceWork, written: SinkVote) -> Iterator[_Letter]:

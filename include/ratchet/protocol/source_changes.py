@@ -3,38 +3,43 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import cached_property
-from typing import NoReturn
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, Table, select
 
 from ratchet.errors import NotRevisable, UnappliedChange
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.topics import number_of
 from ratchet.ledger.transactions import lock_pipeline
-from ratchet.protocol import mirrors, rejected_changes
+from ratchet.protocol import mirrors, rejected_changes, sink_gaps
 from ratchet.protocol.fold import Failed
 from ratchet.protocol.mirror_state import TRAILING_OFFSETS, MirrorState, by_topic
-from ratchet.protocol.offsets import generations, partition_counts
+from ratchet.protocol.offsets import generations, partition_counts, route_rules
 from ratchet.sinks.change_table import ChangeTable
-from ratchet.sinks.port import Delta, Sink
+from ratchet.sinks.port import Delta, Sink, Taken, Touched
+from ratchet.sinks.revisions.impact import saved
 from ratchet.sinks.upsert import Upsert
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.sightings import Kind, Point, Sign, add
+from ratchet.values.txids import Txids
 
 _TRUNCATION, _COMPARED = Sign(Kind.TRUNCATION), Sign(Kind.COMPARED_SNAPSHOT)
+_TRUNCATES = "is a truncation of the source table"
+_LACKS_VALUE = "lacks the unchanged large value"
+_SNAPSHOT = "the snapshot that begins with"
 
 
 class SourceChanges:
     """The sightings of one transaction or revision. The methods raise Failed if a table would differ from its source.
 
-    A revision is not refused for a truncation or a snapshot, because its load has passed the same checks.
+    A revision is not refused for the old rows that an operator has accepted when it was loaded.
     """
 
     def __init__(self, conn: Connection, spec: Pipeline, line: Line, row: Transaction):
         self._conn, self._spec, self._line, self._row = conn, spec, line, row
         self._new = mirrors.take_voted(conn, spec, line, row)
         self._histories = mirrors.extended(conn, spec, row, self._new)
+        self._revised: dict[str, Table] = {}
 
     def prepare(self, sink: Sink, delta: Delta) -> Delta:
         """Return the delta with the truncation that it applies. Call this before the sink's `fold` or `replace`."""
@@ -49,17 +54,29 @@ class SourceChanges:
             # A revision does not have this lock yet.
             lock_pipeline(self._conn, self._spec.name)
             return replace(delta, truncation=last.offset)
-        if not (self._row.revision or self._is_accepted):
-            self._refuse(
-                f"{self._record(partition, last.offset)} is a truncation of the source table, which sink {sink.name!r} "
-                f"cannot apply, because {obstacle}",
-                "to continue with the old rows, and then reload the table",
-            )
+        problem = (
+            f"{self._record(partition, last.offset)} {_TRUNCATES}, which sink {sink.name!r} cannot apply, because "
+            f"{obstacle}"
+        )
+        if not self._row.revision:
+            self._refuse(_TRUNCATES, problem, "to continue with the old rows, and then reload the table")
+        elif isinstance(sink, ChangeTable) and Sign(Kind.CLEARING, sink.name) not in self._new[sink.name]:
+            if sink.truncation(self._conn) >= (delta.txid, last.offset) and not self._row.may_lose_values:
+                raise Failed from NotRevisable(
+                    f"{self._spec.name}: {problem}. The sink has already lost the earlier rows, so load a sink with a "
+                    "new name, or pass --accept-loss to do without them"
+                )
         return delta
+
+    def before_refold(self, sink: Sink, delta: Delta, replaced: Touched | Taken | None) -> None:
+        """Keep a revision's keys, because a later transaction's row may have taken a value from a replaced one."""
+        if isinstance(sink, ChangeTable) and isinstance(replaced, Touched):
+            if sink.needs_rules(self._conn) or sink.marked_columns(self._conn, delta.rows):
+                self._revised[sink.name] = saved(self._conn, sink, "revised", select(replaced.keys))
 
     def check(self, sink: Sink, head: int) -> None:
         """Call this after the sink's `fold` or `refold`."""
-        if isinstance(sink, ChangeTable) and sink.name in self._new:
+        if isinstance(sink, ChangeTable) and (sink.name in self._revised or not self._row.revision):
             self._check_values(sink, head)
         if isinstance(sink, Upsert) and sink.name in self._histories and not self._row.revision:
             self._check_snapshots(sink)
@@ -86,26 +103,41 @@ class SourceChanges:
         return None
 
     def _check_values(self, sink: ChangeTable, head: int) -> None:
-        row = self._row
-        if not (record := sink.unresolved(self._conn, [row.txid], head)):
+        conn, row = self._conn, self._row
+        if not row.revision and not (sink.name in self._new and sink.needs_rules(conn)):
             return
-        if row.may_lose_values or row.txid in sink.accepted_txids(self._conn) or self._is_accepted:
-            sink.accept_unresolved(self._conn, row.txid)
+        records = sink.unresolved(conn, self._revised[sink.name] if row.revision else sink.marked_keys([head]), head)
+        if not records:
             return
-        partition, offset, column = record
-        problem = (
-            f"{self._record(partition, offset)} lacks the unchanged large value of column {column}, and sink "
-            f"{sink.name!r} has no previous row to take it from"
-        )
-        if row.revision:
-            raise Failed from NotRevisable(
-                f"{self._spec.name}: {problem}. Replay the earlier transactions first, or pass --accept-loss to leave "
-                "out such rows until the source sends them again"
+        # An erasure's other replays will remove their records too.
+        excused = Txids.of(sink.accepted_txids(conn)) | record_erasures.unreplayed(conn, self._spec.name)
+        record = next((each for each in records if each.txid not in excused), None)
+        if record and not (row.may_lose_values or self._awaits_history(sink)):
+            problem = (
+                f"{self._record(record.partition, record.offset)} {_LACKS_VALUE} of column {record.column}, and sink "
+                f"{sink.name!r} has no previous row to take it from"
             )
-        self._refuse(
-            f"{problem}. Set the source table's REPLICA IDENTITY to FULL, so that later updates have all values",
-            "to continue without such rows, and then snapshot the source table",
+            if row.revision:
+                raise Failed from NotRevisable(
+                    f"{self._spec.name}: after this replay, {problem}. Load a snapshot of the source table first, or "
+                    "pass --accept-loss to leave out such rows until a replay or a snapshot restores them"
+                )
+            self._refuse(
+                _LACKS_VALUE,
+                f"{problem}. Set the source table's REPLICA IDENTITY to FULL, so that later updates have all values",
+                "to continue without such rows, and then snapshot the source table",
+            )
+        sink.accept_unresolved(conn, [each.txid for each in records])
+
+    def _awaits_history(self, sink: Sink) -> bool:
+        """Return whether the sink is known to be incomplete, until replays fill it or a reload's snapshot arrives."""
+        if sink.name in sink_gaps.missing_txids(self._conn, self._spec, self._line):
+            return True
+        kinds = (
+            {sign.kind for sign in self._histories[sink.name].signs} if sink.name in self._histories else set[Kind]()
         )
+        has_snapshot = not kinds.isdisjoint((Kind.SNAPSHOT_END, Kind.UNBOUNDED_SNAPSHOT))
+        return not has_snapshot and sink.name in route_rules.own_starts(self._conn, self._spec)
 
     def _check_snapshots(self, sink: Upsert) -> None:
         """Search once for the rows that a snapshot has omitted. They may have been deleted, or only filtered."""
@@ -119,27 +151,27 @@ class SourceChanges:
             if all(number in compared and span.last <= compared[number].last for number, span in snapshot.items()):
                 continue
             add(self._histories[sink.name].signs, {_COMPARED: snapshot})
-            if (rows := state.omitted_rows(snapshot)) and not self._is_accepted:
+            if rows := state.omitted_rows(snapshot):
                 partition, (first, _) = min(snapshot.items())
                 self._refuse(
-                    f"the snapshot that begins with {self._record(partition, first.offset)} omits {rows} of sink "
+                    _SNAPSHOT,
+                    f"{_SNAPSHOT} {self._record(partition, first.offset)} omits {rows} of sink "
                     f"{sink.name!r}, so either it had a filter or the connector has missed deletions",
-                    "to keep them. Unless it had a filter, then reload the table",
+                    "to keep them. Unless it had a filter or the sink is an archive, then reload the table",
                 )
 
     def _states(self, sink: Upsert) -> list[MirrorState]:
         signs, is_complete = self._histories[sink.name]
         return [MirrorState(self._conn, sink, number, each, is_complete) for number, each in by_topic(signs).items()]
 
-    @cached_property
-    def _is_accepted(self) -> bool:
-        return not self._row.revision and rejected_changes.is_accepted(self._conn, self._spec, self._row.txid)
-
     def _record(self, partition: int, offset: int) -> str:
         return f"record {self._line.topics.said(partition)} offset {offset}"
 
-    def _refuse(self, problem: str, purpose: str) -> NoReturn:
+    def _refuse(self, kind: str, problem: str, purpose: str) -> None:
+        """Refuse a load, unless an operator has accepted an earlier refusal whose message had the words of `kind`."""
         name = self._spec.name
+        if rejected_changes.is_accepted(self._conn, self._spec, self._row.txid, kind):
+            return
         raise Failed from UnappliedChange(
             f"{problem}. Run `ratchet accept-loss {name} --reason …` {purpose} as `ratchet status {name}` describes"
         )

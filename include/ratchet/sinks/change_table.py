@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, FromClause, Table, and_, case, func, or_, select, tuple_
@@ -18,10 +18,11 @@ from sqlalchemy.dialects.postgresql import JSONB
 
 from ratchet.ledger.requests import among
 from ratchet.ledger.schema import targets
+from ratchet.sinks import delta
 from ratchet.sinks.key_search import KeySearch
-from ratchet.sinks.keys import count_rows, same_keys, temporary, txid_of_key
+from ratchet.sinks.keys import count_rows, distinct_on, same_keys, temporary, txid_of_key
 from ratchet.sinks.planning import Query, by_index
-from ratchet.sinks.port import Applied, Delta, Taken, Touched
+from ratchet.sinks.port import Applied, Delta, Rows, Taken, Touched
 from ratchet.sinks.revisions import exchanged
 from ratchet.sinks.types import DELETED, TXID, sql_type
 from ratchet.sinks.upsert import Upsert
@@ -38,9 +39,20 @@ Searches = Callable[[FromClause, Column], Sequence[Query]]
 _FIRST = sa.literal_column("1", sa.Integer)
 
 
+class Unresolved(NamedTuple):
+    """A record whose unchanged value of a column has no previous value."""
+
+    txid: int
+    partition: int
+    offset: int
+    column: str
+
+
 @dataclass(frozen=True)
 class _MarkedDelta(Delta):
     """A load in which some rows have the marker."""
+
+    columns: Sequence[Column] = ()
 
 
 class ChangeTable(Upsert, frozen=True):
@@ -64,7 +76,7 @@ class ChangeTable(Upsert, frozen=True):
                 exchanged.note(conn, of.pipeline, self.table, (of.txid, 0), select(*self.target.c[*self.key_names]))
             conn.execute(self.target.delete())
             self._note(conn, truncation=[of.txid, of.truncation])
-        if not (of.rows.count and self._has_markers(conn, of.txid)):
+        if not (columns := self.marked_columns(conn, of.rows)):
             return super().fold(conn, of)
         self._note(conn)
         self._check_delta(conn, of)
@@ -74,7 +86,7 @@ class ChangeTable(Upsert, frozen=True):
             conn.execute(deletion)
         # Previous values are searched for once for each row.
         with by_index(conn):
-            return super().fold(conn, _MarkedDelta(**vars(of)))
+            return super().fold(conn, _MarkedDelta(**vars(of), columns=columns))
 
     def _fold_in_bulk(self, conn: Connection, of: Delta) -> Applied | None:
         return None if isinstance(of, _MarkedDelta) or of.truncation is not None else super()._fold_in_bulk(conn, of)
@@ -90,7 +102,7 @@ class ChangeTable(Upsert, frozen=True):
             in_table = select(stored.c[column.name]).where(self._is_same_key(stored, rows))
             return [self._previous(self.delta, rows, column, of.txid), in_table]
 
-        return Upsert.living(self, self._settled(merged, searches))
+        return Upsert.living(self, self._settled(merged, searches, of.columns))
 
     def living(self, reduced: FromClause) -> Query:
         return super().living(self.settled(reduced))
@@ -120,17 +132,40 @@ class ChangeTable(Upsert, frozen=True):
         """With a `truncation`, the caller holds the pipeline's lock."""
         if of.truncation is not None:
             self._note(conn, truncation=[of.txid, of.truncation])
-        return super().replace(conn, of, head)
+        if self.needs_rules(conn) or self.marked_columns(conn, of.rows):
+            return super().replace(conn, of, head)
+        return _plain(self).replace(conn, of, head)
 
     def _also_touched(self, of: Delta) -> list[Query]:
         if of.truncation is None:
             return []
         return [select(*self.target.c[*self.key_names]).where(_position(self.target) < (of.txid, of.truncation))]
 
+    def is_damaged(self, conn: Connection, left: Touched, head: int) -> bool:
+        return (super() if self.needs_rules(conn) else _plain(self)).is_damaged(conn, left, head)
+
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
-        if self._has_markers(conn, of.txid):
+        if self.marked_columns(conn, of.rows):
             self._note(conn)
-        return super().refold(conn, of, left, head)
+        return (super() if self.needs_rules(conn) else _plain(self)).refold(conn, of, left, head)
+
+    def unlike(self, conn: Connection, head: int, since: int = 1) -> int:
+        return (super() if self.needs_rules(conn) else _plain(self)).unlike(conn, head, since)
+
+    def needs_rules(self, conn: Connection) -> bool:
+        """Return whether a commit has had a marker or a truncation. Until then, simpler statements suffice."""
+        return conn.scalar(select(targets.c.changes).where(self._is_target)) is not None
+
+    def marked_columns(self, conn: Connection, rows: Rows, names: Collection[str] | None = None) -> list[Column]:
+        """Return the columns, or those among some lowercase names, in which one of the rows has the marker."""
+        columns = [each for each in self._fillable if names is None or each.name.lower() in names]
+        if not (columns and rows.count):
+            return []
+        stored = delta.select_rows(rows, self).subquery()
+        query = select(*(func.bool_or(stored.c[each.name] == _marker(each)) for each in columns))
+        with by_index(conn):
+            flags = conn.execute(query.where(self._is_marked(stored))).one()
+        return [column for column, is_marked in zip(columns, flags, strict=True) if is_marked]
 
     def truncation(self, conn: Connection) -> Position:
         """Return the position of the last truncation that was applied, or zeros."""
@@ -141,29 +176,29 @@ class ChangeTable(Upsert, frozen=True):
         """Return the transactions in which an operator has accepted `unresolved` rows."""
         return self._notes(conn).get("unresolved", [])
 
-    def accept_unresolved(self, conn: Connection, txid: int) -> None:
-        self._note(conn, unresolved=sorted({*self.accepted_txids(conn), txid}))
+    def accept_unresolved(self, conn: Connection, txids: Collection[int]) -> None:
+        self._note(conn, unresolved=sorted({*self.accepted_txids(conn), *txids}))
 
-    def unresolved(self, conn: Connection, txids: Collection[int], head: int) -> tuple[int, int, str] | None:
-        """Return the partition, offset and column of a key's last change that gives no row, for lack of a value."""
-        deltas, later, stored = self.delta, self.delta.alias(), self.target
+    def marked_keys(self, txids: Sequence[int]) -> FromClause:
+        """Select the keys that have the marker in these transactions."""
+        is_marked = among(self.delta.c["_txid"], txids), self._is_marked(self.delta)
+        return select(*self.delta.c[*self.key_names]).where(*is_marked).distinct().subquery()
+
+    def unresolved(self, conn: Connection, keys: FromClause, head: int) -> list[Unresolved]:
+        """Return one record of each transaction that has a key's last change, and gives no row for lack of a value."""
         if not self._fillable:
-            return None
-        column = case(*((deltas.c[each.name] == _marker(each), each.name) for each in self._fillable))
-        is_later = _position(later) > _position(deltas), txid_of_key(later).between(deltas.c["_txid"], head)
-        query = select(deltas.c["_partition"], deltas.c["_offset"], column).where(
-            among(deltas.c["_txid"], list(txids)),
-            self._is_marked(deltas),
-            self._is_after_truncation(deltas),
-            *(
-                # As subqueries these are always index searches.
-                select(_FIRST).where(self._is_same_key(rows, deltas), *also).limit(1).scalar_subquery().is_(None)
-                for rows, also in ((stored, ()), (later, is_later))
-            ),
+            return []
+        stored = select(_FIRST).where(self._is_same_key(self.target, keys)).limit(1).scalar_subquery()
+        absent = select(keys).where(stored.is_(None)).subquery()
+        last = self._last(self._is_same_key(self.delta, absent), txid_of_key(self.delta) <= head)
+        column = case(*((last.c[each.name] == _marker(each), each.name) for each in self._fillable))
+        query = select(last.c["_txid"], last.c["_partition"], last.c["_offset"], column)
+        query = query.select_from(absent.join(last, sa.true())).where(
+            self._is_marked(last), self._is_after_truncation(last)
         )
         with by_index(conn):
-            row = conn.execute(query.limit(1)).first()
-        return None if row is None else (row[0], row[1], row[2])
+            rows = conn.execute(distinct_on(query, last.c["_txid"]).order_by(last.c["_txid"], last.c["_offset"]))
+            return [Unresolved(*row) for row in rows]
 
     def without_previous_value(self, conn: Connection, keys: FromClause) -> list[tuple[int, int, int]]:
         """Return the txid, partition and offset of these keys' rows whose values the deltas no longer give."""
@@ -175,19 +210,12 @@ class ChangeTable(Upsert, frozen=True):
         return [(txid, partition, offset) for txid, partition, offset in conn.execute(query)]
 
     def has_marker_at(self, conn: Connection, txid: int, partition: int, offset: int) -> bool:
-        is_record = tuple_(*self.delta.c["_partition", "_offset"]) == (partition, offset)
-        return self._has_markers(conn, txid, is_record)
+        is_record = tuple_(*self.delta.c["_txid", "_partition", "_offset"]) == (txid, partition, offset)
+        return conn.scalar(select(_FIRST).where(is_record, self._is_marked(self.delta)).limit(1)) is not None
 
     @property
     def _fillable(self) -> list[Column]:
         return [column for column in self.fields if marker_of(column.type) is not None]
-
-    def _has_markers(self, conn: Connection, txid: int, *conditions: ColumnElement[bool]) -> bool:
-        if not self._fillable:
-            return False
-        marked = select(_FIRST).where(self.delta.c["_txid"] == txid, self._is_marked(self.delta), *conditions)
-        with by_index(conn):
-            return conn.scalar(marked.limit(1)) is not None
 
     def _is_marked(self, rows: FromClause) -> ColumnElement[bool]:
         is_marker = or_(sa.false(), *(rows.c[column.name] == _marker(column) for column in self._fillable))
@@ -218,9 +246,9 @@ class ChangeTable(Upsert, frozen=True):
     def _in(self, table: Table) -> Searches:
         return lambda rows, column: [self._previous(table, rows, column)]
 
-    def _filled(self, rows: FromClause, searches: Searches) -> FromClause:
+    def _filled(self, rows: FromClause, searches: Searches, columns: Sequence[Column] = ()) -> FromClause:
         values: dict[str, ColumnElement[Any]] = dict(rows.c.items())
-        for column in self._fillable:
+        for column in columns or self._fillable:
             value, marker = rows.c[column.name], _marker(column)
             # A null is a value too, as in a column that was added later, so each search returns a whole row.
             previous: ColumnElement[Any] = marker
@@ -232,8 +260,8 @@ class ChangeTable(Upsert, frozen=True):
         # OFFSET keeps PostgreSQL from repeating the searches for each use of a column.
         return query.offset(sa.literal_column("0")).subquery()
 
-    def _settled(self, rows: FromClause, searches: Searches) -> FromClause:
-        filled = self._filled(rows, searches)
+    def _settled(self, rows: FromClause, searches: Searches, columns: Sequence[Column] = ()) -> FromClause:
+        filled = self._filled(rows, searches, columns)
         return select(filled).where(~self._is_marked(filled)).subquery()
 
     @property
@@ -255,6 +283,11 @@ def working(declaration: Upsert) -> Upsert:
     """Return the sink that does the work of a validated Upsert of a connector's topic."""
     is_plain = type(declaration) is Upsert and not declaration.order
     return ChangeTable.model_construct(**dict(declaration)) if is_plain else declaration
+
+
+@lru_cache(maxsize=4096)
+def _plain(sink: ChangeTable) -> Upsert:
+    return Upsert.model_construct(**dict(sink))
 
 
 def _position(rows: FromClause) -> ColumnElement[Any]:

@@ -420,7 +420,7 @@ class Keyed(Sink, frozen=True):
     def rows_of(self, pipeline: str, txid: int) -> sa.Select:
         return select(self.delta).where(self.delta.c._txid == txid)
 
-    def one_each(self, rows: FromClause) -> sa.Select:
+    def one_each(self, rows: FromClause) -> sa.Select[*tuple[Any, ...]]:
         reduced = self.reduced(rows, self._names).subquery("reduced")
         return select(*(reduced.c[name] for name in self._names))
 

@@ -20,7 +20,9 @@ def is_from_connector(source: Topic) -> bool:
 
 def event_columns(source: Topic) -> list[str]:
     """Return the columns, hidden ones included, that describe a record and not its row."""
-    return [*(column.name for column in source.value.fields if _describes_event(source, column)), *_OF_THE_RECORD]
+    declared = (column.name for column in source.value.fields if _describes_event(source, column))
+    # The number of a partition includes that of its topic.
+    return [*declared, *_OF_THE_RECORD, *["_partition"] * source.is_several]
 
 
 def operation_columns(source: Topic) -> list[str]:
@@ -31,7 +33,7 @@ def operation_columns(source: Topic) -> list[str]:
 
 def _describes_event(source: Topic, column: Column) -> bool:
     if not isinstance(column.source, FieldPath):
-        return column.source.part in _OF_THE_RECORD
+        return column.source.part in _OF_THE_RECORD or (column.source.part == "_topic" and source.is_several)
     field = column.source.names[0]
     if source.value.kind == "kafka_connect":
         return field.startswith("__")

@@ -39,7 +39,8 @@ class Pipeline(Declaration, frozen=True):
     description: str = ""
     """Text in Markdown, which the DAG's page shows first."""
     routes: Annotated[list[Route], Field(max_length=2_000)] = []
-    """In place of `source`, `transform` and `sinks`: [topics with their own formats and sinks](../guides/debezium.md#mirror-a-database)."""
+    """In place of `source`, `transform` and `sinks`:
+    [topics with their own formats and sinks](../guides/debezium.md#mirror-a-database)."""
     source: Topic = Field(default=None, validate_default=True)  # pyright: ignore[reportAssignmentType]: derived from routes
     """The Kafka topic that the pipeline reads, or several. Required without `routes`."""
     transform: str | InstanceOf[Sql] | None = None

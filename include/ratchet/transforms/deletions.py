@@ -27,7 +27,7 @@ class Obstacle(StrEnum):
     """Why a dropped change cannot become a deletion."""
 
     OTHER_KEY = "the sink's key or order is not passed on unchanged from the record, with the Kafka key as its key"
-    EVENT = "the filter may depend on the event's metadata, and not only on its row"
+    EVENT = "the filter may depend on the event's metadata, and not only on its row (routes can separate topics)"
     OPAQUE = "the transform does not show whether it is meant to ignore deletions"
 
 

@@ -110,7 +110,7 @@ class TableDeletions:
         except Exception as error:
             module = str(self.spec.transform).partition(":")[0]
             # A transform that converts the whole table shows only in its text which hidden columns it uses.
-            used = (name for name in {*names} - {"_offset", "_record"} if name[0] != "_" or code.mentions(module, name))
+            used = (name for name in {*names} - {*POSITION, "_record"} if name[0] != "_" or code.mentions(module, name))
             return _is_computed(error) or any(used)
 
     def _deleted(self, sink: Sink, dropped: pa.Table, origins: Mapping[str, str]) -> pa.Table:

@@ -26,13 +26,15 @@ from ratchet.spec.pipeline import Pipeline
 from ratchet.transforms import deletions
 from ratchet.values import unchanged
 
+_NAME = "ratchet.sealed"
+
 
 class _Sealed(pa.ExtensionType):
     """A column that can be selected and filtered. Every kernel and conversion fails on it, `if_else` included."""
 
     def __init__(self, origin: str) -> None:
         self.origin = origin
-        super().__init__(pa.list_(pa.timestamp("us", "no such zone")), "ratchet.sealed")
+        super().__init__(pa.list_(pa.timestamp("us", "no such zone")), _NAME)
 
     def __arrow_ext_serialize__(self) -> bytes:
         return self.origin.encode()
@@ -83,9 +85,10 @@ class TableStreams:
 
     def _may_fill(self, sink: Sink, column: Column, rows: pa.Table, records: pa.Table) -> bool:
         names = [each.name for each in sink.needed if _origin(rows, each.name) == column.name]
-        if not (names and rows.num_rows):
+        is_packed = any(_NAME in str(rows[each.name].type) for each in sink.needed if each.name not in names)
+        if not (rows.num_rows and (names or is_packed)):
             return True
-        if not sink.takes_deletions or {*names} & {*sink.key_names}:
+        if is_packed or not sink.takes_deletions or {*names} & {*sink.key_names}:
             return False
         keys = self.function(_sealed(records, [each.name for each in self.spec.source.key_columns]))[sink.name]
         origins = {name: origin for name in sink.key_names if (origin := _origin(keys, name))}

@@ -44,6 +44,6 @@ def reason(column: Column) -> str:
     """Return the reason of a dead letter whose unchanged value cannot be filled in."""
     return (
         f"column {column.name}: found no value, wanted {column.type}; the source's log does not have values that are "
-        "stored apart and were not changed, and the transform or a sink needs this one: set the table's REPLICA "
+        "stored apart and were not changed, and the transform or a sink may need this one: set the table's REPLICA "
         "IDENTITY to FULL"
     )

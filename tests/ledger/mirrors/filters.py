@@ -128,3 +128,12 @@ def copy_changes(batch):
     assert not any("unchanged" in (row["body"] or "") for row in batch.rows("orders") if not row["_deleted"])
     batch.execute(f"delete from copied where id in (select id from {batch.removed('orders')})")  # noqa: S608
     batch.execute(f"insert into copied select id, status, amount, body from {batch.added('orders')}")  # noqa: S608
+
+
+def packed(records: pa.Table):
+    rows = records.filter(pc.invert(records["_deleted"]))
+    return {"orders": records, "history": rows.append_column("row", pc.make_struct(rows["body"], field_names=["body"]))}
+
+
+def by_topic(records: pa.Table):
+    return {"orders": records.filter(pc.equal(records["topic"], "orders"))}

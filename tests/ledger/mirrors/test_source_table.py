@@ -2,11 +2,25 @@
 
 import base64
 import random
+from dataclasses import replace
+from decimal import Decimal
 
 import pytest
 
-from ratchet import Accumulate, Append, Committer, Debezium, KafkaConnect, Pipeline, Sql, Table, Topic, Upsert
-from ratchet.errors import NotRevisable, Refused, UnappliedChange
+from ratchet import (
+    Accumulate,
+    Append,
+    Committer,
+    Condition,
+    Debezium,
+    KafkaConnect,
+    Pipeline,
+    Sql,
+    Table,
+    Topic,
+    Upsert,
+)
+from ratchet.errors import MisreadValue, NotRevisable, Refused, TransformError, UnappliedChange
 from ratchet.formats.connect.config import PLACEHOLDER
 from ratchet.operate.mirrors.report import source_differences
 from ratchet.sinks.lookup import sink_of
@@ -198,8 +212,12 @@ def test_transform_never_sees_a_missing_value(sandbox, transform):
 
 @pytest.mark.parametrize(
     "spec",
-    [spec_of(order="amount"), spec_of("with_history", sinks=[Append("history", columns="body string")])],
-    ids=["ordered", "history"],
+    [
+        spec_of(order="amount"),
+        spec_of("with_history", sinks=[Append("history", columns="body string")]),
+        spec_of("packed", sinks=[Append("history", columns="row struct<body: string>")]),
+    ],
+    ids=["ordered", "history", "packed"],
 )
 def test_sink_without_a_previous_row_stops(sandbox, spec):
     with pytest.raises(UnappliedChange, match="REPLICA IDENTITY"):
@@ -230,15 +248,91 @@ def test_new_key_does_not_inherit_from_a_deleted_row(sandbox):
         run(box.spec, [change("c", 1, body="big"), *records])
 
 
-def test_replay_that_leaves_a_value_unknown_is_refused(sandbox):
-    box = sandbox(spec_of())
-    box.commit([change("c", 1, "paid", body="big"), change("u", 1)])
+@pytest.mark.parametrize("split", [1, 2])
+def test_replay_that_leaves_a_value_unknown_is_refused(sandbox, split):
+    box, records = sandbox(spec_of()), [change("c", 1, "paid", body="big"), change("u", 1)]
+    box.commit(records[:split])
+    box.commit(records[split:])
     box.deploy(spec_of("open_orders"))
-    with pytest.raises(NotRevisable, match="no previous row.*--accept-loss"):
+    with pytest.raises(NotRevisable, match="offset 1 .*no previous row.*snapshot.*--accept-loss"):
         box.replay(1)
     assert bodies(box.query("table orders")) == {1: "big"}
     box.replay(1, accept_loss=True)
     assert box.query("table orders") == [] and "rows are missing" in differences(box)[0]
+    box.commit([change("r", 1, body="big")])
+    assert bodies(box.query("table orders")) == {1: "big"} and differences(box) == []
+
+
+def test_added_sink_loads_before_its_history(sandbox):
+    box = sandbox(spec_of())
+    box.commit([change("c", 1, body="big")])
+    box.deploy(spec_of(sinks=[Upsert("second", key="id bigint", columns=COLUMNS)]))
+    box.commit([change("u", 1, "paid")])
+    assert "rows are missing" in differences(box)[0]
+    box.replay(1)
+    assert box.query("select status, body from second") == [{"status": "paid", "body": "big"}]
+    assert differences(box) == []
+
+
+def test_gate_never_judges_a_missing_value(sandbox):
+    unique = Condition("unique", "(select count(*) = count(distinct id) from orders)")
+    honest = Condition("honest", "not exists (select from orders where status = 'paid' and body = 'fraud')")
+    box = sandbox(spec_of(gates=[unique, honest]))
+    with pytest.raises(Refused, match=r"aborted: gate 'honest': it reads column body .*Remove that column"):
+        box.commit([change("c", 1, body="fraud"), change("u", 1, "paid")])
+    box.deploy(spec_of(gates=[unique]))
+    box.commit()
+    assert bodies(box.query("table orders")) == {1: "fraud"}
+
+
+def test_each_kind_of_loss_is_accepted_by_itself(sandbox):
+    box = sandbox(spec_of())
+    with pytest.raises(UnappliedChange, match="was rejected"):
+        box.commit([change("c", 1, body="\0"), change("u", 2), change("c", 3, body="big")])
+    with pytest.raises(Refused, match="offset 1 lacks"):
+        box.accept_loss()
+    box.accept_loss()
+    assert bodies(box.query("table orders")) == {3: "big"}
+
+
+def test_replay_cannot_make_an_archive_of_a_truncated_sink(sandbox):
+    box = sandbox(spec_of())
+    box.commit([change("c", 1, body="big"), TRUNCATE])
+    box.deploy(spec_of("archive"))
+    with pytest.raises(NotRevisable, match="load a sink with a new name"):
+        box.replay(1)
+    box.replay(1, accept_loss=True)
+
+
+def test_filter_on_the_topic_deletes_no_row_of_another_topic():
+    source = Topic(["orders", "refunds"], key=KEY, value=Debezium(f"{COLUMNS}, topic string from _topic"))
+    spec = spec_of("by_topic", order="amount").model_copy(update={"source": source})
+    with pytest.raises(TransformError, match="routes can separate topics"):
+        run(spec, [replace(change("c", 1, body=topic), topic=topic) for topic in source.names])
+
+
+@pytest.mark.parametrize(
+    ("sent", "options", "expected"),
+    [
+        ("AehI", {"scales": {"price": 4}}, "12.50"),
+        ("BOI=", {"decimals": "precise"}, "12.50"),
+        ("1250", {"decimals": "string"}, "1250"),
+    ],
+)
+def test_decimal_without_a_schema_needs_its_encoding(sandbox, sent, options, expected):
+    def prices(**settings):
+        source = Topic("orders", key=KEY, value=Debezium("price decimal(12,2)", **settings))
+        return Pipeline(
+            name="orders", source=source, sinks=[Upsert("orders", key="id bigint", columns=source.value.columns)]
+        )
+
+    box = sandbox(prices())
+    with pytest.raises(MisreadValue, match=r"record orders-0 offset 1 has a text for a decimal\(12,2\).*scales="):
+        box.commit([change("c", 1, price=None), change("c", 2, price=sent)])
+    box.deploy(prices(**options))
+    box.commit()
+    assert box.query("select sum(price) from orders") == [{"sum": Decimal(expected)}]
+    assert prices(decimals="precise").code_hash == prices().code_hash
 
 
 def test_replay_does_not_restore_truncated_rows(sandbox):

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from ratchet import Append, Json, Pipeline, Text, Topic, Upsert
-from ratchet.errors import MisreadTime
+from ratchet.errors import MisreadValue
 from ratchet.operate.dates import parse_period
 from ratchet.protocol.times.time_ranges import Overlap
 from ratchet.testing import Record
@@ -30,7 +30,7 @@ def declare(kind="timestamp", **options):
 
 
 def refusal(box, records):
-    with pytest.raises(MisreadTime, match="record sales-0 offset") as error:
+    with pytest.raises(MisreadValue, match="record sales-0 offset") as error:
         box.commit(records)
     return str(error.value)
 

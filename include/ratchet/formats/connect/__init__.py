@@ -27,7 +27,7 @@ class KafkaConnect(RegistryFormat, frozen=True):
     deleted: str | None = Field(default=None, min_length=1)
     """The field that marks a record as a deletion, usually `"__deleted"`."""
     decimals: Decimals = "precise"
-    """The connector's `decimal.handling.mode`, for records without a schema."""
+    """The connector's `decimal.handling.mode`, for records without a schema. Set it if they have decimals as text."""
     scales: dict[str, int] = {}
     """The source scale of each precise decimal column, for records without a schema. The default is the declared
     scale."""
@@ -77,4 +77,4 @@ class KafkaConnect(RegistryFormat, frozen=True):
         from ratchet.formats.connect.decoder import ConnectDecoder
 
         columns = self._for_decoder(with_document_path(self.document, self.written), use)
-        return ConnectDecoder(columns, Settings.of(self), use, self.registry, self.deleted)
+        return ConnectDecoder(columns, Settings.of(self, strict=use.strict), use, self.registry, self.deleted)

@@ -6,6 +6,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from typing import Literal
 
+from pydantic import BaseModel
+
 from ratchet.spec.columns import Column
 
 Decimals = Literal["precise", "double", "string"]
@@ -28,10 +30,13 @@ class Settings:
     binaries: Binaries = "bytes"
     infinity: Infinity = "dead_letter"
     placeholder: str = PLACEHOLDER
+    may_assume_decimals: bool = field(default=True, kw_only=True)
+    """Whether a text without a schema may be read as a precise decimal of the declared scale."""
 
     @classmethod
-    def of(cls, declared: object) -> Settings:
-        return cls(**{each.name: getattr(declared, each.name) for each in fields(cls)})
+    def of(cls, declared: BaseModel, *, strict: bool = False) -> Settings:
+        values = {each.name: getattr(declared, each.name) for each in fields(cls) if not each.kw_only}
+        return cls(**values, may_assume_decimals=not strict or "decimals" in declared.model_fields_set)
 
     @property
     def placeholder_bytes(self) -> bytes:

@@ -20,6 +20,7 @@ from ratchet.formats.connect.schema import UNKNOWN, Schema, other_spelling
 from ratchet.formats.connect.structured import iso_text, logical_type_of
 from ratchet.formats.connect.temporal import TEMPORAL, read_temporal
 from ratchet.formats.objects import shown
+from ratchet.formats.port import AmbiguousValue
 from ratchet.spec import types
 from ratchet.spec.types import Type
 from ratchet.values.unfit import Unfit
@@ -172,13 +173,20 @@ class Converter:
         if scale is None or schema.name:
             raise Unfit(shown(value), kind)
         try:
-            return _fit_number(kind, read_decimal(kind, value, scale))
+            number = _fit_number(kind, read_decimal(kind, value, scale))
         except Unfit:
             if isinstance(value, str) and _NUMBER.fullmatch(value):
                 raise Unfit(
                     shown(value), f'{kind} in base64; for numbers sent as text, set decimals="string"'
                 ) from None
             raise
+        if self.scale is None and not settings.may_assume_decimals:
+            raise AmbiguousValue(
+                f"a text for a {kind} and no schema, so its encoding and scale are unknown. Set the format's decimals "
+                'to the connector\'s decimal.handling.mode, which is "precise" by default or else "string". If it is '
+                f'precise and the source column\'s scale is not {scale}, also set scales={{"COLUMN": SCALE}}'
+            )
+        return number
 
 
 def _is_encoded(value: object) -> bool:

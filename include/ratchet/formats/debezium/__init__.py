@@ -30,7 +30,7 @@ class Debezium(RegistryFormat, frozen=True):
     registry: str | None = None
     """The connection id of the schema registry, if the events are Avro."""
     decimals: Decimals = "precise"
-    """The connector's `decimal.handling.mode`, for events without a schema."""
+    """The connector's `decimal.handling.mode`, for events without a schema. Set it if they have decimals as text."""
     scales: dict[str, int] = {}
     """The source scale of each precise decimal column, for events without a schema. The default is the declared scale.
     """
@@ -114,4 +114,4 @@ class Debezium(RegistryFormat, frozen=True):
 
         row = with_document_path(self.document, (*self.changing, *document_columns(self.document)))
         row, envelope = self._for_decoder(row, use), self._for_decoder(self.enveloping, use)
-        return DebeziumDecoder(row, envelope, Settings.of(self), use, self.registry)
+        return DebeziumDecoder(row, envelope, Settings.of(self, strict=use.strict), use, self.registry)

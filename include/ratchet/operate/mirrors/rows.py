@@ -76,8 +76,9 @@ def unresolved_values(mirror: Mirror, head: int) -> Iterator[SourceDifference]:
     sink = mirror.sink
     if not (isinstance(sink, ChangeTable) and (txids := sink.accepted_txids(mirror.conn))):
         return
-    if (record := sink.unresolved(mirror.conn, txids, head)) and number_of(record[0]) == mirror.topic_number:
-        problem = f"rows are missing, because their updates lack the unchanged large value of column {record[2]}"
+    records = sink.unresolved(mirror.conn, sink.marked_keys(txids), head)
+    if column := next((each.column for each in records if number_of(each.partition) == mirror.topic_number), None):
+        problem = f"rows are missing, because their updates lack the unchanged large value of column {column}"
         yield mirror.difference(DifferenceCause.UNAVAILABLE_VALUE, problem, _SEND_VALUES, SNAPSHOT, is_certain=True)
 
 

@@ -9,7 +9,7 @@ from functools import cache
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.errors import IncompleteRead, MisreadTime, SettingsError
+from ratchet.errors import IncompleteRead, MisreadValue, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row
 from ratchet.formats.field_watch import FieldWatch
 from ratchet.formats.suspect_times import TimeChecks
@@ -230,7 +230,7 @@ class Intake:
         """Decode batches, and add losses and warnings to `tally`. With routes, each result has only one topic.
 
         Raises:
-            MisreadTime: `check_times` is set, and a record's time is in another unit or zone than it is read in.
+            MisreadValue: `check_times` is set, and a record's time is in another unit or zone than it is read in.
         """
         routes, tally = self.routes, tally or Tally()
         dead_letters = self.replay and DeadLetters(self.replay)
@@ -262,7 +262,7 @@ class Intake:
                 for piece in envelope.open_in_pieces(records):
                     for row, problem in times.problems(records, piece.rows) if check_times else ():
                         partition, offset = (piece.rows[name][row].as_py() for name in ("_partition", "_offset"))
-                        raise MisreadTime(f"record {self.topics.said(partition)} offset {offset}: {problem}")
+                        raise MisreadValue(f"record {self.topics.said(partition)} offset {offset}: {problem}")
                     if comparison:
                         tally.lost(comparison.losses(records, piece))
                     # An erasure or a recomputation must reproduce what was committed.
@@ -326,6 +326,7 @@ class Intake:
             was_committed=self.was_committed,
             repeat_value=self.repeat_value,
             mirrored=self.mirrored,
+            strict=not self.was_committed,
         )
 
 
