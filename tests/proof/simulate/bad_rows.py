@@ -40,6 +40,7 @@ def defect_of(spec: Pipeline, version: str, partition: int, offset: int) -> Defe
         error = f"sink {sink.name!r} {REFUSAL}"
         if sink.key_names:
             choices.append(Defect(sink.name, {"k": _LONG}, error))
+        choices += [Defect(sink.name, {name: None}, error) for name in sink.deletes_by]
         if sink.name == ROWS:
             choices.append(Defect(sink.name, {"b": None}, error))
         # Only the destination has an index on b.

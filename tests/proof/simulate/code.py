@@ -16,6 +16,7 @@ from tests.proof.simulate.shapes import SHAPES, SIZES
 
 VERSIONS = ("one", "two", "bad")
 """The code's versions; of the last one every record is a dead letter, which a gate may not let pass."""
+_FOR_NULL = {"k": "", "at": 0}
 
 
 @cache
@@ -91,6 +92,8 @@ def _like(sink: DeclaredSink) -> str:
 def _row(sink: DeclaredSink, row: dict, b: str) -> dict:
     """What a sink declares of a row."""
     declared = {column.name for column in cast(Sink, sink).declared} | {"_deleted"}
+    # The reference has null keys and orders, which only the defects may have here.
+    row = row | {name: _FOR_NULL[name] for name in sink.deletes_by if row[name] is None}
     return {k: v for k, v in {**row, "b": None if row.get("_deleted") else b}.items() if k in declared}
 
 

@@ -20,6 +20,7 @@ from ratchet.operate.kept import copying, deletion
 from ratchet.operate.migrate import migrate
 from ratchet.operate.outcome import Move, Outcome
 from ratchet.operate.pauses import resume
+from ratchet.operate.verification.gaps import AGGREGATES
 from ratchet.operate.verify import recompute, verify
 from ratchet.protocol import compact as compaction
 from ratchet.protocol import row_limits
@@ -468,7 +469,10 @@ class Schedule:
             return recomputed(spec, list(outputs), lambda *position: outputs[position])
 
         again = recompute(ledger, spec, run)
-        assert [fault for check in [*verify(ledger, spec), again] for fault in check.faults] == []
+        # A later spec adds aggregates, which are partial until every transaction is replayed.
+        checks = [check for check in verify(ledger, spec) if not (self.world.spec_number and check.what == AGGREGATES)]
+        faults = [fault for check in [*checks, again] for fault in check.faults]
+        assert not faults, faults
 
 
 def _is_over(row: Any) -> bool:
