@@ -16,7 +16,7 @@ from ratchet.protocol.commit import commit
 from ratchet.protocol.votes import cast_vote
 
 from ..staging import SPEC, a_try, committed, prepare, rows_of, start, vote_of, write_all, written
-from .test_spec_changes import WIDER, faults, one, wider_rows
+from .test_spec_changes import WIDER, faults, one, only_partial_minimum, wider_rows
 
 ROWS = SPEC.model_copy(update={"sinks": SPEC.sinks[:1]})
 WIDER_ROWS = WIDER.model_copy(update={"sinks": [Append("rows", columns="a bigint, b string")]})
@@ -71,7 +71,7 @@ def test_history_records_the_column_change(ledger, log):
     assert sorted(tables) == ["public.latest", "public.totals", *(f"ratchet_delta.public.{n}" for n in MADE)]
     before, after = tables["public.latest"]["before"], tables["public.latest"]["after"]
     assert (before[:2], after[len(before) :]) == (['k TEXT COLLATE "C"', "a BIGINT"], ['b TEXT COLLATE "C"'])
-    assert faults(ledger, WIDER) == []
+    assert only_partial_minimum(ledger)
 
 
 MADE = ("latest", "rows", "totals")

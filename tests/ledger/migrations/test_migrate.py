@@ -19,7 +19,7 @@ from tests.until import until
 
 from ..dry_runs import as_dry_run
 from ..staging import SPEC, always_active, committed, start
-from .test_spec_changes import WIDER, faults
+from .test_spec_changes import WIDER, only_partial_minimum
 
 DELTA, INDEX = "ratchet_delta.public.rows", "public.rows_by_b"
 
@@ -78,7 +78,7 @@ def test_index_build_does_not_block_writers(ledger, narrow):
         first.rollback()
         assert done.result(60).indexes == [(DELTA, INDEX)]
     assert indexes(ledger)[INDEX]
-    assert faults(ledger, WIDER) == []
+    assert only_partial_minimum(ledger)
 
 
 @pytest.mark.slow

@@ -55,6 +55,12 @@ def faults(ledger, spec: Pipeline) -> list[str]:
     return [fault for check in verify(ledger, spec) for fault in check.faults]
 
 
+def only_partial_minimum(ledger) -> bool:
+    """Return whether the only fault is the aggregate that `WIDER` adds, which omits transaction 1."""
+    (fault,) = faults(ledger, WIDER)
+    return fault.startswith("INCOMPLETE: sink totals has partial totals in c_min") and "for transaction 1;" in fault
+
+
 def one(ledger, log, spec: Pipeline, run: str, rows) -> int:
     begun = start(ledger, spec, log, run)
     for part in begun.slices:
@@ -82,10 +88,9 @@ def test_added_columns_aggregates_and_indexes(ledger, log):
             for sink in ("rows", "totals", "latest")
         ),
     ]
-    (partial,) = faults(ledger, WIDER)
-    assert partial.startswith("INCOMPLETE: sink totals") and "c_min" in partial
+    assert only_partial_minimum(ledger)
     one(ledger, log, WIDER, "b", wider_rows)
-    assert faults(ledger, WIDER) == [partial]
+    assert only_partial_minimum(ledger)
     with ledger.begin() as conn:
         assert set(conn.execute(text("select b, _txid from rows"))) == {(None, 1), ("x", 2)}
         # The new columns come behind those that readers know.

@@ -19,6 +19,7 @@ import psutil
 
 from ratchet.ledger import history
 from ratchet.ledger.connection import Ledger
+from ratchet.operate.verification.gaps import AGGREGATES
 from ratchet.operate.verify import verify
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.acceptance.runs import MAINTENANCE
@@ -302,6 +303,8 @@ class Campaign:
                 f"{spec.name}: {fault}"
                 for spec in specs
                 for check in verify(ledger, in_postgresql(spec))
+                # Deployments add an aggregate with --accept-partial, and the witness checks it version by version.
+                if check.what != AGGREGATES
                 for fault in check.faults
             ]
         self._say("comparing the destinations with their sinks")
