@@ -91,6 +91,13 @@ def shared_statements() -> Iterator[None]:
         yield
 
 
+@pytest.fixture
+def null_keys() -> Iterator[None]:
+    """Load null keys and orders in this process, as earlier versions did. Their rows still have to merge."""
+    with patch("ratchet.checks.identity.Identity.violations", lambda *_: iter(())):
+        yield
+
+
 @pytest.fixture(scope="session", autouse=True)
 def quick_java() -> Iterator[None]:
     with patch("ratchet.dev.stack.kafka.BRIEF", QUICK_JAVA), patch("ratchet.dev.stack.connect.BRIEF", QUICK_JAVA):

@@ -110,7 +110,10 @@ def test_index_entries(ledger_url, sink, ddl):
         "t": rng.choices([None, "", "ab", "äöü"], k=len(keys)),
         "d": rng.choices([None, *map(Decimal, ["0", "10000", "-123456789.00001", "0.5"])], k=len(keys)),
     }
-    rejected, refused = verdicts(ledger_url, sink, values, ddl)
+    # A null key or order is rejected by another rule.
+    for name in sink.deletes_by:
+        values[name] = rng.choices([value for value in values[name] if value is not None], k=len(keys))
+    rejected, refused = verdicts(ledger_url, sink, values | {"k": keys}, ddl)
     assert rejected == refused
 
 
@@ -217,16 +220,17 @@ def test_a_table_destination_reports_its_limits_and_keeps_them_while_unreachable
 
 
 def test_a_table_whose_trigger_may_repair_rows_adds_no_limits(ledger_url):
-    spec = pipeline(Upsert("s", key="k int", columns="v string", order="v"))
+    spec = pipeline(Upsert("s", key="k int", columns="o int, v string", order="o"))
+    values = {"k": [1], "o": [1], "v": [None]}
     migrate(ledger_url, [spec])
     with Ledger(ledger_url) as ledger, ledger.begin() as conn:
         conn.exec_driver_sql("alter table s alter v set not null")
-        assert list(inspect(spec, row_limits.current(conn, spec), {"k": [1], "v": [None]})[1]) == [0]
+        assert list(inspect(spec, row_limits.current(conn, spec), values)[1]) == [0]
         conn.exec_driver_sql(
             "create function fill() returns trigger language plpgsql as 'begin new.v := 1; return new; end';"
             "create trigger fill before insert on s for each row execute function fill()"
         )
-        assert inspect(spec, row_limits.current(conn, spec), {"k": [1], "v": [None]})[1] == {}
+        assert inspect(spec, row_limits.current(conn, spec), values)[1] == {}
 
 
 def test_a_deletion_needs_only_its_key_and_order(ledger_url):
@@ -236,7 +240,7 @@ def test_a_deletion_needs_only_its_key_and_order(ledger_url):
         conn.exec_driver_sql("create index on s (v)")
         limits = row_limits.current(conn, spec)
     values = {"k": [1, 2, 3], "o": [1, 1, None], "v": [text(random.Random(1), 4000), None, "a"]}
-    assert sorted(inspect(spec, limits, values)[1]) == [0, 1]
+    assert sorted(inspect(spec, limits, values)[1]) == [0, 1, 2]
     assert sorted(inspect(spec, limits, values, deletions=True)[1]) == [2]
 
 

@@ -33,7 +33,8 @@ def tables(df: pa.Table) -> dict[str, pa.Table]:
     good = df.filter(pc.invert(bad))
     given_up = df.filter(bad)
     reasons = pa.array(["below zero"] * given_up.num_rows, pa.string())
-    return {SINK: good, "sums": good, "lasts": good, DEAD_LETTERS: given_up.append_column("error", reasons)}
+    keyed = good.filter(good.column("b").is_valid())
+    return {SINK: good, "sums": good, "lasts": keyed, DEAD_LETTERS: given_up.append_column("error", reasons)}
 
 
 def frames(df: DataFrame) -> dict[str, DataFrame]:
@@ -43,7 +44,7 @@ def frames(df: DataFrame) -> dict[str, DataFrame]:
     return {
         SINK: good,
         "sums": good,
-        "lasts": good,
+        "lasts": good.where("b is not null"),
         DEAD_LETTERS: df.where(bad).withColumn("error", F.lit("below zero")),
     }
 
@@ -109,26 +110,27 @@ def test_both_lanes_and_both_sources_give_the_same(rig, topic, transform, reader
 def test_a_connection_that_the_columnar_source_cannot_use_is_read_by_spark(rig, topic, transform):
     """The range ends in aborted records: which of its offsets were read is judged as for Spark's source."""
     rig.kafka = {**rig.kafka, "client.dns.lookup": "resolve_canonical_bootstrap_servers_only"}
-    spec = spec_of(topic, transform, sinks=SINKS)
+    spec = spec_of(topic, transform, sinks=SINKS, on_bad_row="dead_letter")
     (work,) = rig.begin(spec)
     with capture_logs() as logged:
         vote = rig.run(spec, work)
     assert vote.records == 126 and vote.reached == {0: 69, 1: 63}
     (said,) = [line["event"] for line in logged if line["log_level"] == "warning"]
     assert "read by Spark's Kafka source" in said and "client.dns.lookup=" in said
-    good = 60 if transform is None else 57
-    assert len(rig.written(work, SINK)) == 2 * (good + 1)
+    good = 60 if transform is None else 58
+    assert len(rig.written(work, SINK)) == 2 * good
     rig.check(spec, work, vote)
 
 
 def test_without_a_transform_each_sink_takes_the_columns_of_its_names(rig, topic):
-    spec = spec_of(topic, None, sinks=SINKS)
+    spec = spec_of(topic, None, sinks=SINKS, on_bad_row="dead_letter")
     (work,) = rig.begin(spec)
     vote = rig.run(spec, work)
     rig.check(spec, work, vote)
-    wanted = [(p, n, n - 3) for p in (0, 1) for n in range(60)] + [(p, 62, None) for p in (0, 1)]
+    wanted = [(p, n, n - 3) for p in (0, 1) for n in range(60)]
     assert content(rig.written(work, SINK)) == Counter(wanted)
-    assert positions(rig.written(work, DEAD_LETTERS)) == Counter([(p, o) for p in (0, 1) for o in (60, 61)])
+    # The last record has no key for the Upsert.
+    assert positions(rig.written(work, DEAD_LETTERS)) == Counter([(p, o) for p in (0, 1) for o in (60, 61, 62)])
 
 
 def raises(df: pa.Table) -> dict[str, pa.Table]:

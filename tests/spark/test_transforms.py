@@ -44,7 +44,7 @@ def three_views(df):
     return {
         SINK: good,
         "totals": good.where("g is not null"),
-        "latest": good.withColumn("w", F.col("d")),
+        "latest": good.where("g is not null").withColumn("w", F.col("d")),
         DEAD_LETTERS: df.where("d < 0").withColumn("error", F.lit("below zero")),
     }
 
@@ -94,7 +94,7 @@ def test_sums_and_last_rows_are_exact(rig):
         latest[row["g"]] = (row["_partition"], row["_offset"])
     by_order = {
         g: max((at for at in sent if sent[at]["g"] == g), key=lambda at: (sent[at]["o"], at[1], at[0]))
-        for g in (None, 0, 1, 2)
+        for g in (0, 1, 2)
     }
     assert latest == by_order
     assert positions(rig.written(work, DEAD_LETTERS)) == Counter(below)

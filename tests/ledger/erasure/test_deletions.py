@@ -17,7 +17,7 @@ from tests.ledger.retention.sandbox import AUDIT
 from .sandbox import ALICE, BOB, FIELDS, LATEST, TOTALS, order, spec_of
 from .test_matching import locations
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("null_keys")]
 CANCELLED = 9
 SINKS = {
     "source key": LATEST,

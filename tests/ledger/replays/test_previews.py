@@ -159,7 +159,7 @@ def test_rule_for_one_date_changes_no_other(baskets):
 
 @slow(except_first=True)
 @pytest.mark.parametrize("seed", range(4))
-def test_random_changes_to_every_kind_of_sink(baskets, seed):
+def test_random_changes_to_every_kind_of_sink(baskets, null_keys, seed):
     box, rng = baskets(SINKS), random.Random(seed)
     choices = {
         "id": [1, 2, 6],

@@ -25,7 +25,7 @@ slow = pytest.mark.slow
 
 
 @pytest.fixture
-def sandbox(postgres, monkeypatch):
+def sandbox(postgres, monkeypatch, null_keys):
     """Open a sandbox in which a few transactions have several levels of subtotals."""
     for name in ("FANOUT", "MIN_ROWS", "MIN_HEAD"):
         monkeypatch.setattr(subtotals, name, 2)

@@ -21,7 +21,7 @@ Counts = dict[str, Counter[str]]
 
 
 @pytest.fixture
-def measure(postgres, databases, tmp_path_factory):
+def measure(postgres, databases, tmp_path_factory, null_keys):
     def run(name: str, history: int, size: int, *, analyze: str, nulls: float, whole_tables: bool) -> Counts:
         counts: Counts = {}
         folder = tmp_path_factory.mktemp("files")

@@ -79,7 +79,7 @@ def sandbox(postgres):
 
 @slow(except_first=True)
 @pytest.mark.parametrize(("parent", "bulk"), [(parent, bulk) for parent in PARENTS for bulk in (False, True)])
-def test_totals_equal_a_group_by(sandbox, monkeypatch, parent, bulk):
+def test_totals_equal_a_group_by(sandbox, null_keys, monkeypatch, parent, bulk):
     if bulk:
         monkeypatch.setattr(bulk_merge, "MIN_ROWS", 1)
         monkeypatch.setattr(update, "MIN_SCAN_ROWS", 1)
@@ -260,7 +260,7 @@ def test_oversized_group_is_a_dead_letter(sandbox):
 
 
 @slow
-def test_null_keys_do_not_scan_once_each(sandbox):
+def test_null_keys_do_not_scan_once_each(sandbox, null_keys):
     grouped = totals(key="city string, shop string")
     committer = Committer(f"{__name__}:count_reads")
     pipeline = spec(grouped, parent=PARENTS["null keys"], committers=[committer])
@@ -301,7 +301,7 @@ def test_recompute_with_removed_totals(sandbox):
     box = sandbox(spec(totals(), on_bad_row="dead_letter"))
     box.commit([sale("a", Random(1).randbytes(5000).hex(), 1), sale("b", "x", 2)])
     box.commit([sale("c", "x", 3), "bad"])
-    assert astuple(recomputed(box))[1:] == (2, (), (), ())
+    assert astuple(recomputed(box))[1:] == (2, (), ())
     box.deploy(spec(on_bad_row="dead_letter"))
     check = recomputed(box)
     assert (check.checked, check.faults) == (1, ())
@@ -311,7 +311,7 @@ def test_recompute_with_removed_totals(sandbox):
     assert fault.startswith("transaction 2: sales")
     for txid in (1, 2):
         box.replay(txid)
-    assert astuple(recomputed(box))[1:] == (2, (), (), ())
+    assert astuple(recomputed(box))[1:] == (2, (), ())
 
 
 @pytest.mark.parametrize("order", [1, -1])
@@ -414,7 +414,7 @@ def two_commits(sandbox, parent):
 @pytest.mark.parametrize(
     ("parent", "damage"), [*(("first", each) for each in DAMAGE), ("upsert", "changed"), ("null keys", "deleted")]
 )
-def test_repair_of_the_parent_keeps_totals_right(sandbox, parent, damage):
+def test_repair_of_the_parent_keeps_totals_right(sandbox, null_keys, parent, damage):
     box = two_commits(sandbox, parent)
     box.query(DAMAGE[damage])
     for txid in (1, 2):
@@ -444,7 +444,7 @@ def test_repair_corrects_totals_that_took_in_the_damage(sandbox):
 
 @slow
 @pytest.mark.parametrize("parent", ["first", "upsert", "null keys"])
-def test_replay_of_an_intact_parent_leaves_other_groups_alone(sandbox, parent):
+def test_replay_of_an_intact_parent_leaves_other_groups_alone(sandbox, null_keys, parent):
     box = two_commits(sandbox, parent)
     box.commit([sale("b", "x", 5), Record(None, key="d")])
     box.query("update totals set n = 42 where shop = 'y'")
