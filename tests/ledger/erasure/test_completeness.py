@@ -289,7 +289,7 @@ def test_commits_continue_while_rows_are_masked(open_box, monkeypatch):
 
 
 @slow
-def test_masked_row_is_no_fault_of_a_lagging_destination(open_box, monkeypatch):
+def test_masked_row_is_no_difference_in_a_lagging_destination(open_box, monkeypatch):
     monkeypatch.setattr(pinning, "WAIT_SECONDS", 0)
     box, _ = delivering(open_box, copied(LATEST))
     box.commit([order(1, ALICE, 1)])
@@ -297,7 +297,8 @@ def test_masked_row_is_no_fault_of_a_lagging_destination(open_box, monkeypatch):
         box.commit([order(1, ALICE, 2)])
     box.erase_records(customer=ALICE)
     (check,) = tally(box.ledger, box.spec, box._open, contents=True)
-    assert not check.faults and "earlier state is no longer known" in repr(check)
+    (fault,) = check.faults
+    assert "could not be compared. Repeat the check" in fault and "earlier state is no longer known" in check.what
 
 
 @slow

@@ -196,7 +196,7 @@ def test_compacted_fill_resurrects_no_key(open_shop, is_compacted_away):
 @slow
 def test_plain_replay_fills_only_the_accepted_gap_of_an_append(open_shop):
     shop = open_shop(PLAIN)
-    deploy(shop, PLAIN, Append("copied", columns=COLUMNS), EARLIEST, TOTALS)
+    deploy(shop, PLAIN, Append("copied", columns=COLUMNS), EARLIEST, TOTALS.model_copy(update={"of": "records"}))
     names = "copied", "added", "totals"
     for name in names:
         shop.run(f"accept-loss shop --gap {name} --reason 'starts today'")

@@ -31,7 +31,8 @@ from ratchet.errors import ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.replays import replay
 from ratchet.operate.replays.diff import differences
-from ratchet.testing import Record, Sandbox
+from ratchet.testing import Record
+from tests.ledger.mirrors.remedies import AcceptingSandbox
 
 slow = pytest.mark.slow
 
@@ -41,7 +42,7 @@ def loaded(postgres):
     with ExitStack() as stack:
 
         def load(spec, records):
-            box = stack.enter_context(Sandbox(spec, postgres.ledger_url))
+            box = stack.enter_context(AcceptingSandbox(spec, postgres.ledger_url))
             box.commit(records)
             return box
 

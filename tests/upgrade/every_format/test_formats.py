@@ -93,7 +93,10 @@ def test_upgrade(number, deployment, spark_connect, kafka_properties, monkeypatc
     assert run() == ([] if number > 1 else [0])
     check_rows(deployment, number, [1, 2, 3])
     if number > 1:
-        assert "stale" not in ratchet("status", "shop").lower()
+        # The code is the same, but a Python transform may have dropped tombstones, which now delete their keys.
+        status = ratchet("status", "shop")
+        assert "from an outdated decoder" in status and "from code version" not in status
+        assert "imported module" not in status
         *_, recomputed = json.loads(ratchet("verify", "shop", "--recompute", "--json"))
         assert recomputed["checked"] == 3, recomputed
 

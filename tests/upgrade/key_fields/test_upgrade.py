@@ -10,7 +10,7 @@ from psycopg import sql
 
 from ratchet import Debezium, MaxDeadLetters
 from ratchet.commands import context
-from ratchet.errors import NotMigrated, ReplayLoss
+from ratchet.errors import NotMigrated, ReplayLoss, UnappliedChange
 from ratchet.operate.migrate import migrate
 from ratchet.operate.upgrade import decoders
 from ratchet.source.kafka import Kafka
@@ -118,6 +118,9 @@ def test_migrate_refuses_a_pipeline_whose_records_would_be_dead_letters(old, mon
     old.deploy(gated(spec_of("cased")))
     assert old.run(spec_of("cased", value=Debezium("v int from v or V"))) == ([1, 2], 0)
     old.send("complete", 2, created=19002)
+    with pytest.raises(UnappliedChange, match="offset 1 was rejected: the key: found undeclared fields"):
+        old.run(spec_of("complete"))
+    assert here(["accept-loss", "complete", "--reason", "a test"], old.environment)[0] == 0
     assert old.run(spec_of("complete")) == ([1], 1)
 
     # The refused migration recorded the old format, so a replay needs no consent.
