@@ -5,6 +5,7 @@ from uuid import uuid4
 
 import psycopg
 
+from ratchet.errors import UnappliedChange
 from ratchet.ledger.work import Run
 from ratchet.operate.verify import recompute, verify
 from ratchet.protocol.begin import begin
@@ -25,7 +26,11 @@ def run_once(rig, spec):
         return False
     for part in begun.slices:
         work = take_try(rig.ledger, spec, begun.claim, part.number)
-        process_slice(rig.ledger, spec, work, partial(rig.run, spec, work))
+        try:
+            process_slice(rig.ledger, spec, work, partial(rig.run, spec, work))
+        except UnappliedChange:
+            settle(rig.ledger, spec, run, succeeded=False, reason="a change was rejected")
+            raise
     assert isinstance(commit(rig.ledger, spec, begun.claim), Committed)
     settle(rig.ledger, spec, run, succeeded=True)
     return True

@@ -14,7 +14,7 @@ from tests.until import until
 from .connector import of_postgres
 from .routed import drain, query
 from .test_debezium import source as source
-from .test_source_changes import ratchet, reported, signal_settings
+from .test_source_changes import drain_accepting, ratchet, reported, signal_settings
 from .test_source_changes import worker as worker
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(400)]
@@ -64,7 +64,7 @@ def test_reselection_supplies_unchanged_large_values(worker, rig, source, init):
         spec = capture.mirror("large")
         query(source, "update large set n = 9 where id = 1")
         capture.wait("large", 3)
-        drain(rig, spec)
+        drain_accepting(rig, spec)
     assert "ReselectColumnsPostProcessor" in ratchet("status", "shop")
     properties = blocks_of("debezium.md", "### Reselect large values")[0].text
     with capture.running(re.findall("(.+)=(.+)", properties)):

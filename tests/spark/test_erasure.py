@@ -79,7 +79,7 @@ def test_no_superseded_row_returns_between_the_replays(rig):
 
     def record(version):
         key, amount = dice.randrange(300), "bad" if dice.random() < 0.01 else dice.randrange(5, 12)
-        return {"id": None if key == 7 else f"ü'{key}", "customer": key % 10, "version": version, "amount": amount}
+        return {"id": "" if key == 7 else f"ü'{key}", "customer": key % 10, "version": version, "amount": amount}
 
     records = [record(version) for version in dice.sample(range(3000), 3000)]
     for start in range(0, 3000, 1000):

@@ -18,6 +18,7 @@ from typer.testing import CliRunner
 
 from ratchet import cli
 from ratchet.commands import context
+from ratchet.errors import UnappliedChange
 from ratchet.spec.loading import load_pipeline
 from tests.apicurio import Apicurio
 from tests.kafka.test_init import init as init
@@ -76,6 +77,14 @@ def ratchet(*arguments):
     print(f"$ ratchet {' '.join(arguments)}\n{'' if '--json' in arguments else result.output}")
     assert result.exit_code == 0
     return result.stdout
+
+
+def drain_accepting(rig, spec):
+    """Load a backlog that stops at rejected changes, and keep those as dead letters."""
+    with pytest.raises(UnappliedChange, match="ratchet accept-loss shop"):
+        drain(rig, spec)
+    ratchet("accept-loss", "shop", "--reason", "a test")
+    drain(rig, spec)
 
 
 def reported():
@@ -172,7 +181,7 @@ def test_printed_remedies_restore_equal_tables(
         for name, change in tables.items():
             execute(change.statements.replace("RETYPE", retype).replace("{}", f"{schema}.{name}"))
         await_events(sum(change.events for change in tables.values()))
-        drain(rig, spec)
+        drain_accepting(rig, spec)
         remedies = Remedies(spec).follow(ratchet("status", "shop"))
         # MariaDB logs whole rows.
         differing = [name for name, each in tables.items() if each.cause and (is_postgres or name != "large")]
