@@ -38,6 +38,6 @@ COLUMNS = ", ".join(f"{name} {kind}" for name, (kind, _, _) in zip(NAMES, PAIRS,
 def two_rows(first_id: int) -> list[dict]:
     """Return rows with consecutive ids that differ in every column."""
     return [
-        {"id": first_id + side, **{name: pair[1 + side] for name, pair in zip(NAMES, PAIRS, strict=True)}}
+        {"id": first_id + side, "v": 0, **{name: pair[1 + side] for name, pair in zip(NAMES, PAIRS, strict=True)}}
         for side in (0, 1)
     ]

@@ -91,7 +91,7 @@ def test_the_overdraft_example_depends_on_order_and_refuses_revisions(sandbox):
 
 
 @pytest.mark.slow
-def test_rows_added_and_removed_of_each_sink(sandbox):
+def test_rows_added_and_removed_of_each_sink(sandbox, null_keys):
     def spec(kind):
         sinks = (
             Append("appended", columns="k string, v bigint"),

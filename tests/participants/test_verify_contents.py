@@ -87,7 +87,7 @@ def every_sink(store, columns):
 
 
 def orders(*ids, cents=25):
-    return [{"id": n, "amount": n + Decimal(cents) / 100, "who": f"=Zoë {n}"} for n in ids]
+    return [{"id": n, "v": 0, "amount": n + Decimal(cents) / 100, "who": f"=Zoë {n}"} for n in ids]
 
 
 def compared(box, since=1, contents=True):
@@ -147,7 +147,7 @@ def test_extreme_values_are_no_fault(store, deploy, monkeypatch):
         monkeypatch.setattr(f"ratchet.destinations.{module}.BATCH_BYTES", 20_000)
     sinks = every_sink(store, EXTREME)
     box = deploy(*sinks, transform=f"{__name__}:extreme_rows", on_bad_row="dead_letter")
-    box.commit([{"id": n, "who": " ".join(sink.name for sink in sinks)} for n in range(150)])
+    box.commit([{"id": n, "v": 0, "who": " ".join(sink.name for sink in sinks)} for n in range(150)])
     checks = compared(box)
     assert (box.verify(), damaged(checks), unchecked(checks)) == ([], [], "")
     assert max(check.checked for check in checks) > 100
@@ -230,7 +230,7 @@ def test_rebuilt_rows_are_compared_across_column_changes(store, deploy):
     wider = f"{SIMPLE}, note string"
     box.deploy(spec_of(appended(store, columns), *delivered(store, wider)[1:], columns=wider))
     assert damaged(compared(box)) == []
-    box.commit([{"id": n, "amount": n, "note": str(n)} for n in (3, 4)])
+    box.commit([{"id": n, "v": 0, "amount": n, "note": str(n)} for n in (3, 4)])
     assert damaged(compared(box)) == []
     reattach(box, How.ANEW)
     reattach(box, How.ON)

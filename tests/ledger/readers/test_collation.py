@@ -54,7 +54,7 @@ def test_table_keeps_its_first_collation(open_box, first, then):
     assert declare(collation=first).code_hash == declare(collation=then).code_hash
     box = open_box(declare(collation=first))
     box.deploy(declare(", city string", collation=then))
-    box.commit([{"id": "1", "name": "Émile Müller", "city": "Évry"}])
+    box.commit([{"id": "1", "name": "Émile Müller", "rank": "1", "city": "Évry"}])
     for sink in ("orders", "latest", "firsts"):
         (row,) = box.query(f"select name ilike 'émile%' as name, lower(city) = 'évry' as city from {sink}")
         assert set(row.values()) == {first == "database"}

@@ -65,7 +65,7 @@ def test_invalid_index(index):
 
 
 @slow
-def test_primary_key_becomes_nullable(sandbox):
+def test_primary_key_becomes_nullable(sandbox, null_keys):
     box, nullable = sandbox(latest()), spec_of(latest("id bigint"), columns="id bigint, note string")
     box.commit(records(1))
     box.query("create table child (id bigint references latest); create view v as select note from latest group by id")
@@ -107,7 +107,7 @@ def test_transaction_is_not_searched_in_another_index(sandbox):
 
 
 @slow
-def test_compaction_leaves_single_rows(sandbox):
+def test_compaction_leaves_single_rows(sandbox, null_keys):
     sinks = latest("id bigint"), First("firsts", key="note string"), Accumulate("sums", key="id bigint", count="n")
     box = sandbox(*sinks, columns="id bigint, note string", keep_deltas=timedelta(0))
     box.commit(records(1, 2, None))

@@ -85,7 +85,7 @@ def test_deleting_commands_work_when_published(sandbox):
 
 
 @pytest.mark.slow
-def test_a_key_can_widen_and_become_nullable(sandbox):
+def test_a_key_can_widen_and_become_nullable(sandbox, null_keys):
     box = sandbox(latest("id int not null"), columns="id int not null, note string", setup=PUBLISH)
     box.commit(records(1))
     box.deploy(spec_of(latest()))

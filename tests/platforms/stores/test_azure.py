@@ -156,7 +156,7 @@ def test_verify_contents(sandbox, bucket, login):
     secret = bucket.connection_string if login == "connection_string" else f"{bucket.endpoint}?{bucket.sas()}"
     box = sandbox(spec, deliver=True, endpoints={"lakes": Endpoint("", extra={login: secret})})
     box.commit(orders(1, 2))
-    box.commit([*orders(3), {"id": 4, "who": "Acme Inc."}])
+    box.commit([*orders(3), {"id": 4, "v": 0, "who": "Acme Inc."}])
     box.replay(1, orders(1, 2, cents=50))
     assert "ends with a dot" in tuples(box, "select error from ratchet.dead_letters")[0][0]
 
