@@ -16,7 +16,7 @@ from kafka import KafkaProducer
 from typer.testing import CliRunner
 
 from ratchet import Append, Json, Pipeline, Route, Topic, cli
-from ratchet.errors import SettingsError, SpecError
+from ratchet.errors import SettingsError, SpecError, UnappliedChange
 from ratchet.formats.registry import client as registry_client
 from ratchet.spec.loading import load_pipeline
 from ratchet.testing import Record, Sandbox
@@ -242,6 +242,9 @@ def test_unusable_topics_are_explained(source, events, reason, has_rows):
 def test_a_rejected_event_is_no_success(source, routes):
     source.publish([*source.events(), ({"no": 3}, "{")])
     assert "will differ from the source" in source.init(routes=routes, code=3).stderr
+    with pytest.raises(UnappliedChange, match="offset 5 was rejected"):
+        source.table()
+    del source.records[-1]
     assert source.table() == TABLE
 
 
