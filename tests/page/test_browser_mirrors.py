@@ -15,7 +15,7 @@ pytestmark = pytest.mark.all
 MODULE = """from ratchet import *
 def route(name, *more):
     topic = Topic(f"db.public.{name}", key=KafkaConnect("id int"), value=Debezium("v int"))
-    return Route(topic, sinks=[Upsert(name, key="id int", columns="v int"), *more])
+    return Route(topic, sinks=[Upsert(name, key="id int", columns="v int", order="v"), *more])
 TOTALS = Accumulate("order_count", of="orders", count="n")
 PIPELINE = Pipeline(name="copies", routes=[route("orders", TOTALS), route("items")])
 """

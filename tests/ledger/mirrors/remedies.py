@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass, field, replace
 
 from ratchet import Pipeline, Route
-from ratchet.errors import UnappliedChange
+from ratchet.errors import Refused, UnappliedChange
 from ratchet.spec.columns import parse_columns
 from ratchet.testing import Sandbox
 
@@ -70,11 +70,11 @@ class Remedies:
 
 
 class AcceptingSandbox(Sandbox):
-    """Commits rejected changes as dead letters, as an operator does with `ratchet accept-loss`."""
+    """Commits without the changes that cannot be applied, as an operator does with `ratchet accept-loss`."""
 
     def commit(self, records=()):
         try:
             return super().commit(records)
-        except UnappliedChange:
+        except (Refused, UnappliedChange):
             self.accept_loss()
             return super().commit()

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def table(mirror):
-    return mirror()
+    return mirror(order="v")
 
 
 @pytest.fixture

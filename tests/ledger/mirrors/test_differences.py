@@ -68,10 +68,11 @@ class Table:
 
 @pytest.fixture
 def mirror(postgres):
-    def start(kind="int", sent=INT, *, key=("bigint", LONG), flat=False, routed=True, **options):
+    def start(kind="int", sent=INT, *, key=("bigint", LONG), flat=False, routed=True, order=None, **options):
+        """A sink with an `order` applies neither truncations nor unchanged values."""
         value = (KafkaConnect if flat else Debezium)(f"v {kind}")
         topic = Topic("things", key=KafkaConnect(f"id {key[0]} not null"), value=value)
-        route = Route(topic, sinks=[Upsert("things", key=f"id {key[0]}", columns=f"v {kind}")])
+        route = Route(topic, sinks=[Upsert("things", key=f"id {key[0]}", columns=f"v {kind}", order=order)])
         options |= {"routes": [route]} if routed else {"name": "things", "source": topic, "sinks": route.sinks}
         spec = Pipeline(name=options.pop("name", "shop"), on_bad_row="dead_letter", **options)
         return Table(stack.enter_context(AcceptingSandbox(spec, postgres.ledger_url)), {"id": key[1], "v": sent}, flat)
@@ -103,7 +104,7 @@ def test_shards_and_mysql_booleans_are_no_differences(mirror):
 
 
 def test_truncation_is_reported_until_the_reload_is_complete(mirror):
-    table = mirror()
+    table = mirror(order="v")
     tombstone = Record(None, {"id": 9}, topic="things")
     assert table.causes(tombstone, tombstone, *table.snapshot({1: 1, 2: 2}), table.event("t")) == ["truncated"]
     assert "still has 2 rows" in table.differences()[0].problem
@@ -121,7 +122,7 @@ def test_truncation_is_reported_until_the_reload_is_complete(mirror):
 
 @pytest.mark.parametrize("next_lsn", [7, 8])
 def test_snapshot_that_began_before_a_reload_does_not_complete_it(mirror, next_lsn):
-    table, rows = mirror(), {2: 2, 3: 3}
+    table, rows = mirror(order="v"), {2: 2, 3: 3}
     first, last = table.snapshot(rows, {"lsn": 7})
     assert table.causes(table.event("c", 1, 1), table.event("t"), first) == ["truncated"]
     table.follow()
@@ -277,7 +278,7 @@ def test_reload_into_an_earlier_name_is_refused(mirror):
 
 
 def test_missing_privilege_names_the_grant(mirror):
-    table, role = mirror(), f'"Reader {uuid4().hex}"'
+    table, role = mirror(order="v"), f'"Reader {uuid4().hex}"'
     table.causes(*table.snapshot({1: 1}), table.event("t"))
     with Ledger(table.box.url) as ledger, ledger.begin() as conn, conn.begin_nested() as savepoint:
         execute = conn.exec_driver_sql
@@ -291,7 +292,7 @@ def test_missing_privilege_names_the_grant(mirror):
 
 
 def test_unavailable_value_in_a_private_pipeline(mirror):
-    table = mirror("string", TEXT, private=True)
+    table = mirror("string", TEXT, order="v", private=True)
     table.fields["secret"] = INT
     update = table.event("u", 1, PLACEHOLDER, {"table": "secret"})
     assert table.causes(table.event("c", 1, "long"), update, table.event("c", 2, "b")) == ["unavailable_value"]
@@ -326,7 +327,7 @@ def test_guide_shows_the_report(postgres):
 
 
 def test_unreadable_table_is_reported_as_not_checked(mirror):
-    table = mirror()
+    table = mirror(order="v")
     table.causes(*table.snapshot({1: 1}))
     for records, expected in [([], []), ([table.event("t")], ["Run `ratchet status shop --all`."])]:
         table.box.commit(records)

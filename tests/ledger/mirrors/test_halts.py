@@ -13,6 +13,7 @@ from .test_filters import sandbox as sandbox
 
 KEY = KafkaConnect("id bigint not null")
 FIRST = change("c", 1, "open", 10)
+ORDERED = [Upsert("orders", key="id bigint", columns=COLUMNS, order="amount")]
 
 
 def mirror(sinks=ORDERS, **options):
@@ -41,15 +42,15 @@ def test_corrected_spec_loads_the_change(sandbox):
 
 
 @pytest.mark.parametrize(
-    ("record", "message"),
+    ("sinks", "record", "message"),
     [
-        (change("u", 1, PLACEHOLDER, 20), "REPLICA IDENTITY"),
-        (Record({"op": "t"}), "truncation.*reload the table"),
-        (Record(b"junk", {"id": 1}), "malformed"),
+        (ORDERED, change("u", 1, PLACEHOLDER, 20), "REPLICA IDENTITY"),
+        (ORDERED, Record({"op": "t"}), "truncation.*reload the table"),
+        (ORDERS, Record(b"junk", {"id": 1}), "malformed"),
     ],
 )
-def test_accepted_change_stays_a_dead_letter(sandbox, record, message):
-    box = sandbox(mirror())
+def test_accepted_change_stays_a_dead_letter(sandbox, sinks, record, message):
+    box = sandbox(mirror(sinks))
     with pytest.raises(UnappliedChange, match=message) as caught:
         box.commit([FIRST, record, Record(None, {"id": 1}), change("c", 2, "open", 5)])
     assert "`ratchet accept-loss orders --reason …`" in str(caught.value)
@@ -66,7 +67,7 @@ def test_accepted_change_stays_a_dead_letter(sandbox, record, message):
 @pytest.mark.parametrize(("later", "expected"), [(change("u", 1, "paid", 30), {1: 30}), (change("d", 1), {})])
 def test_later_record_replaces_a_rejected_change(sandbox, later, expected):
     box = sandbox(mirror())
-    box.commit([FIRST, change("u", 1, PLACEHOLDER, 20), later])
+    box.commit([FIRST, change("u", 1, "\0", 20), later])
     assert amounts(box.query("table orders")) == expected and letters(box) == [1]
 
 
@@ -76,7 +77,7 @@ def test_last_of_several_rejected_changes_is_named(sandbox):
 
 
 def test_later_record_may_lose_by_its_order(sandbox):
-    box = sandbox(mirror([Upsert("orders", key="id bigint", columns=COLUMNS, order="amount")]))
+    box = sandbox(mirror(ORDERED))
     with pytest.raises(UnappliedChange):
         box.commit([change("c", 1, "\0", 99), FIRST])
 

@@ -23,7 +23,7 @@ def scrape(table, specs):
 
 
 def test_truncation_counts_until_the_reload_is_complete(mirror):
-    table = mirror()
+    table = mirror(order="v")
     table.box.commit(table.snapshot({1: 1, 2: 2}))
     assert scrape(table, {"shop": table.spec}) == {}
     table.box.commit(table.snapshot({1: 1}))

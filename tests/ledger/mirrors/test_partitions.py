@@ -13,7 +13,7 @@ SPEC = Pipeline(name="shop", source=TOPIC, sinks=[Upsert("things", key="id int",
 
 
 def mirror_with(signs):
-    return Mirror(None, SPEC, TOPIC, SPEC.sinks[0], "things", 0, signs, is_complete=True)
+    return Mirror(None, SPEC.sinks[0], 0, signs, is_complete=True, spec=SPEC, source=TOPIC, topic="things")
 
 
 def event(txid, offset, micros):
