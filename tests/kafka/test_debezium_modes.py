@@ -18,6 +18,7 @@ from psycopg.types.string import TextLoader
 
 from ratchet import Debezium, KafkaConnect, Pipeline, Topic, Upsert
 from ratchet.dev.stack import Stack
+from ratchet.errors import UnappliedChange
 from ratchet.operate.migrate import migrate
 from ratchet.source.kafka import Kafka
 from ratchet.testing import Record, run
@@ -204,12 +205,13 @@ def test_routed_tables_bit_strings_and_truncations(worker, sources, kafka, datab
         until("the changes are published", lambda: len(sent(kafka, topic)) == 4, 180)
     records = [Record(value, key) for key, value in sent(kafka, topic)]
 
-    def load(source_key, sink_key):
+    def load(records, source_key, sink_key):
         source = Topic(topic, key=KafkaConnect(source_key), value=Debezium("flags int"))
         return run(Pipeline(name="p", source=source, sinks=[Upsert("o", key=sink_key, columns="flags int")]), records)
 
-    incomplete = load("id bigint", "id bigint")
+    incomplete = load(records, "id bigint", "id bigint")
     assert incomplete["o"] == [] and "__dbz__physicalTableIdentifier" in incomplete.dead_letters[0]
-    whole = load('id bigint, shard string from "__dbz__physicalTableIdentifier"', "id bigint, shard string")
-    assert [row["flags"] for row in whole["o"]] == [0x1234, 0x0102]
-    assert list(whole.dead_letters) == [3] and "truncation" in whole.dead_letters[3]
+    keys = 'id bigint, shard string from "__dbz__physicalTableIdentifier"', "id bigint, shard string"
+    assert [row["flags"] for row in load(records[:3], *keys)["o"]] == [0x1234, 0x0102]
+    with pytest.raises(UnappliedChange, match="offset 3 is a truncation.*other source tables"):
+        load(records, *keys)

@@ -21,10 +21,12 @@ def applied(sink: ChangeTable, rows: pa.Table, signs: Sightings) -> pa.Table:
     """Return each key's last row since the last truncation, with its unchanged values.
 
     Raises:
-        UnappliedChange: One of them has no earlier row to take a value from.
+        UnappliedChange: One of them has no earlier row to take a value from, or a commit would refuse the truncation.
     """
-    for _, last in signs.get(Sign(Kind.CLEARING, sink.name), {}).values():
-        rows = rows.filter(rows["_offset"].to_numpy() > last.offset)
+    for partition, (_, last) in signs.get(Sign(Kind.TRUNCATION), {}).items():
+        if partition in rows["_partition"].to_numpy():
+            _check_truncation(sink, signs, partition, last.offset)
+            rows = rows.filter(rows["_offset"].to_numpy() > last.offset)
     if not unchanged_rows.find(rows, sink.fields):
         return rows
     order, ends_key = sort_groups(rows, sink.key_names, [rows["_offset"]])
@@ -40,3 +42,17 @@ def applied(sink: ChangeTable, rows: pa.Table, signs: Sightings) -> pa.Table:
             f"{column.name}, and sink {sink.name!r} has no previous row. Add an earlier record of its key"
         )
     return rows
+
+
+def _check_truncation(sink: ChangeTable, signs: Sightings, partition: int, offset: int) -> None:
+    tables = [sign for sign, spans in signs.items() if sign.kind is Kind.TABLE and sign.detail and partition in spans]
+    if len(tables) > 1:
+        obstacle = "other source tables share the topic"
+    elif Sign(Kind.CLEARING, sink.name) not in signs:
+        obstacle = "the transform does not pass deletions on"
+    else:
+        return
+    raise UnappliedChange(
+        f"the record at offset {offset} is a truncation of the source table, which sink {sink.name!r} cannot apply, "
+        f"because {obstacle}. A pipeline would stop here, so leave that record out"
+    )

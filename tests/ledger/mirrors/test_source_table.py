@@ -368,6 +368,15 @@ def test_truncation_that_may_not_apply_stops(sandbox, spec, table, cause):
     assert list(bodies(box.query("table orders"))) == [1] and "truncated" in differences(box)[0]
 
 
+@pytest.mark.parametrize(
+    ("transform", "table", "cause"), [(None, "shard_2", "other source tables"), ("archive", "shard_1", "deletions")]
+)
+def test_run_refuses_a_truncation_as_a_commit_does(transform, table, cause):
+    records = [change("c", 1, body="big", source={"table": "shard_1"}), Record({"op": "t", "source": {"table": table}})]
+    with pytest.raises(UnappliedChange, match=f"offset 1 is a truncation.*{cause}"):
+        run(spec_of(transform), records)
+
+
 def test_replay_applies_a_truncation_that_its_load_could_not(sandbox):
     box = sandbox(spec_of("archive"))
     box.commit([change("c", 1, amount=5, body="big")])
