@@ -24,6 +24,9 @@ from ratchet.spec.pipeline import Pipeline
 
 _OF_PIPELINE = sa.select(targets).where(targets.c.pipeline == sa.bindparam("pipeline"))
 _CHANGES = "has_changes"
+_NEEDS_CONNECTOR = (
+    "its rows depend on truncations or unchanged values of a connector, so another format needs a sink with a new name"
+)
 
 
 def find_difference(conn: Connection, spec: Pipeline) -> str | None:
@@ -33,10 +36,7 @@ def find_difference(conn: Connection, spec: Pipeline) -> str | None:
         difference = _describe_difference(rules[sink.table], sink.meaning) if sink.table in rules else None
         difference = difference or _outdated_type(rules.get(sink.table, {}), sink)
         if _CHANGES in rules.get(sink.table, {}) and not isinstance(sink, ChangeTable):
-            difference = difference or (
-                "its rows depend on truncations or unchanged values of a connector, so another format needs a sink "
-                "with a new name"
-            )
+            difference = difference or _NEEDS_CONNECTOR
         if difference:
             return f"sink {sink.name!r}: {difference}"
     return totals_difference(rules, spec)
@@ -160,6 +160,9 @@ def check(
         _check_same(
             conn, where, sink, renames.translated(before, new_renames), existing, {new: old for old, new in new_renames}
         )
+        has_changes = sa.tuple_(targets.c.schema, targets.c.name) == sink.table, targets.c.changes.is_not(None)
+        if not isinstance(sink, ChangeTable) and conn.scalar(sa.select(sa.exists().where(*has_changes))):
+            raise NotMigrated(f"{where}: {_NEEDS_CONNECTOR}.")
 
 
 def updated(sink: Sink, before: dict[str, Any] | None, new_renames: Sequence[Rename]) -> dict[str, object]:
