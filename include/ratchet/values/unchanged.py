@@ -33,6 +33,11 @@ def marker_of(kind: Type) -> Marker | None:
             return None
 
 
+def is_marker(value: object, kind: Type) -> bool:
+    """Return whether a value that was read from PostgreSQL is the marker. The driver may have parsed it as JSON."""
+    return value is not None and (value == marker_of(kind) or (isinstance(kind, Json) and value == WORD))
+
+
 def sql_text(marker: Marker) -> str:
     """Return the text that PostgreSQL reads as the marker."""
     if isinstance(marker, list):

@@ -17,6 +17,7 @@ from ratchet.ledger.connection import driver_of
 from ratchet.ledger.work import counted
 from ratchet.sinks import catalog, delta
 from ratchet.sinks.append_only import Kept
+from ratchet.sinks.change_table import ChangeTable
 from ratchet.sinks.encoding.binary import COPY_BEGINS, COPY_ENDS
 from ratchet.sinks.keys import temporary
 from ratchet.sinks.lookup import date_column
@@ -27,12 +28,14 @@ from ratchet.sinks.types import sql_column
 from ratchet.sinks.writer import refusals_told
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.types import Array, String
+from ratchet.values.unchanged import is_marker
 from ratchet.values.withheld import WITHHELD
 
 EXAMPLES = 5
 """The number of differing rows to show per sink and transaction."""
 _TXID_SETTING = "ratchet.candidate_txid"
 _CONTEXT_LENGTH = 60
+_UNCHANGED = "(unchanged)"
 
 
 @dataclass(frozen=True)
@@ -233,7 +236,7 @@ def _nullable(sink: Sink) -> list[sa.Column[Any]]:
 def _example(
     conn: Connection, spec: Pipeline, sink: Sink, old_only: Table, new_only: Table, identity: dict[str, object]
 ) -> Example:
-    before, after = (_row(conn, side, identity) for side in (old_only, new_only))
+    before, after = (_row(conn, sink, side, identity) for side in (old_only, new_only))
     change = "changed" if before and after else "removed" if before else "added"
     differences = {
         c.name: ((before or {}).get(c.name), (after or {}).get(c.name))
@@ -248,10 +251,13 @@ def _example(
     return Example(change, identity, differences, context)
 
 
-def _row(conn: Connection, table: Table, identity: dict[str, object]) -> dict[str, object] | None:
+def _row(conn: Connection, sink: Sink, table: Table, identity: dict[str, object]) -> dict[str, object] | None:
     same = [table.c[n].is_not_distinct_from(sa.cast(value, table.c[n].type)) for n, value in identity.items()]
     row = conn.execute(select(table).where(*same)).mappings().one_or_none()
-    return dict(row) if row else None
+    if row is None:
+        return None
+    marked = (c.name for c in sink.declared if isinstance(sink, ChangeTable) and is_marker(row[c.name], c.type))
+    return dict(row) | dict.fromkeys(marked, _UNCHANGED)
 
 
 def _are_equal(one: object, other: object) -> bool:
