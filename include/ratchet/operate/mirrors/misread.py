@@ -60,6 +60,21 @@ def lacks_events(mirror: Mirror, codes: Collection[str], spans: Spans, column: C
     return bool(last) and not is_superseded(mirror, last, is_read)
 
 
+def has_loaded_letters(mirror: Mirror, spans: Spans, column: str) -> bool:
+    """Return whether replays or releases have loaded the events that were rejected for the column within the spans."""
+    c, t, name = dead_letters.c, transactions.c, mirror.spec.name
+    txids = {point.txid for span in spans.values() for point in span}
+    letters = select(c.txid).where(
+        c.pipeline == name,
+        c.topic_number == mirror.topic_number,
+        c.txid.between(min(txids), max(txids)),
+        c.error.regexp_match(rf"column {column}\M"),
+    )
+    # Dead letters are also deleted by pruning, which repairs nothing.
+    revised = select(t.txid).where(t.pipeline == name, t.txid.in_(txids), t.revision > 0, t.state == State.COMMITTED)
+    return set(mirror.conn.scalars(revised)) == txids and not mirror.conn.scalar(select(letters.exists()))
+
+
 def is_superseded(mirror: Mirror, last: Mapping[int, Point], is_read: IsRead) -> bool:
     """Return whether a snapshot has followed these positions, and has left no row from before them."""
     snapshots = union([mirror.complete_snapshot(is_read) or {}, *mirror.sightings(Kind.UNBOUNDED_SNAPSHOT).values()])

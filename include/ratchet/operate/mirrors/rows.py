@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from ratchet.ledger.topics import number_of
 from ratchet.operate.mirrors.difference import DifferenceCause, SourceDifference
 from ratchet.operate.mirrors.mirror import SNAPSHOT, Mirror
+from ratchet.operate.mirrors.misread import has_loaded_letters
 from ratchet.protocol.mirror_state import IsRead
 from ratchet.sinks.change_table import ChangeTable
 from ratchet.spec.types import Time, Timestamp
@@ -61,7 +62,9 @@ def unavailable_values(mirror: Mirror) -> Iterator[SourceDifference]:
     declared = {column.name for column in mirror.source.columns}
     for column, spans in mirror.sightings(Kind.UNAVAILABLE).items():
         is_last = any(span.last == mirror.events[partition].last for partition, span in spans.items())
-        if column in declared and (is_last or mirror.rows_until(spans)):
+        if column not in declared or has_loaded_letters(mirror, spans, column):
+            continue
+        if is_last or mirror.rows_until(spans):
             yield mirror.difference(
                 DifferenceCause.UNAVAILABLE_VALUE,
                 f"updates became dead letters, most recently in transaction {_last_txid(spans)}, because they lack the "
