@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 from ratchet import Debezium, KafkaConnect, Pipeline, Route, Topic, Upsert
-from ratchet.errors import NotMigrated, TransformError, UnappliedChange
+from ratchet.errors import NotMigrated, Refused, TransformError
 from ratchet.formats.connect.config import PLACEHOLDER
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.mirrors.report import source_differences
@@ -317,12 +317,12 @@ def test_keys_that_were_loaded_without_their_nanoseconds(mirror, monkeypatch):
 
 
 def test_guide_shows_the_report(postgres):
-    with opening("mirror.md", postgres.ledger_url) as box:
-        with pytest.raises(UnappliedChange):
-            box.commit([Record({"op": "t"}, topic="shop.public.orders")])
+    with opening("debezium.md", postgres.ledger_url, heading="## Mirror a database") as box:
+        with pytest.raises(Refused):
+            box.commit([Record({"op": "u", "after": {"name": PLACEHOLDER}}, {"id": 2}, topic="shop.public.customers")])
         box.accept_loss()
         (difference,) = Table(box, {}, flat=False).differences()
-    shown = blocks_of("mirror.md", "## Find tables that differ from the source")[0].text
+    shown = blocks_of("debezium.md", "## Find tables that differ from the source")[0].text
     assert str(difference).startswith(shown.removesuffix("…\n"))
 
 
