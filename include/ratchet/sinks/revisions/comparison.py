@@ -257,7 +257,7 @@ def _row(conn: Connection, sink: Sink, table: Table, identity: dict[str, object]
     if row is None:
         return None
     marked = (c.name for c in sink.declared if isinstance(sink, ChangeTable) and is_marker(row[c.name], c.type))
-    return dict(row) | dict.fromkeys(marked, _UNCHANGED)
+    return {**row, **dict.fromkeys(marked, _UNCHANGED)}
 
 
 def _are_equal(one: object, other: object) -> bool:
