@@ -45,7 +45,9 @@ def unchanged(rows: pa.Table):
 def test_a_deletion_ignores_columns_other_than_key_and_order(pipeline, kind, good, odd):
     records = [event("c", good), event("c", good, key=2), event("d", odd, 11), event("u", odd, 12, key=2)]
     result = run(pipeline(kind), records)
-    assert [row["id"] for row in result["o"]] == [2] and list(result.dead_letters) == [3]
+    # Only a sink without an order takes an unchanged value from its previous row.
+    rejected = [] if (pipeline, kind) == (by_key, "string") else [3]
+    assert [row["id"] for row in result["o"]] == [2] and list(result.dead_letters) == rejected
 
 
 @pytest.mark.parametrize(("key", "lsn", "column"), [("", 11, "id"), (None, 11, "id"), (UUID, "x", "lsn")])

@@ -143,7 +143,7 @@ def test_a_private_pipeline_names_the_problem_but_not_the_field():
 def test_events_without_a_row_need_no_key(private):
     records = [Record(TRUNCATE, None), Record({"op": "m"}, {"prefix": "p"}), Record(change({"v": 1}), None)]
     reasons = run(pipeline(private=private), records).dead_letters
-    assert list(reasons) == [0, 2] and "truncation" in reasons[0] and reasons[2] == "no key"
+    assert reasons == {2: "no key"}
 
 
 @pytest.mark.parametrize(
