@@ -4,9 +4,11 @@ from functools import partial
 from uuid import uuid4
 
 import psycopg
+import pytest
 
-from ratchet.errors import UnappliedChange
+from ratchet.errors import Refused, UnappliedChange
 from ratchet.ledger.work import Run
+from ratchet.operate.rejected_changes import accept
 from ratchet.operate.verify import recompute, verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skip, Skipped
@@ -24,20 +26,28 @@ def run_once(rig, spec):
     if isinstance(begun, Skipped):
         assert begun.reason == Skip.NO_RECORDS, begun
         return False
-    for part in begun.slices:
-        work = take_try(rig.ledger, spec, begun.claim, part.number)
-        try:
+    try:
+        for part in begun.slices:
+            work = take_try(rig.ledger, spec, begun.claim, part.number)
             process_slice(rig.ledger, spec, work, partial(rig.run, spec, work))
-        except UnappliedChange:
-            settle(rig.ledger, spec, run, succeeded=False, reason="a change was rejected")
-            raise
-    assert isinstance(commit(rig.ledger, spec, begun.claim), Committed)
+        assert isinstance(commit(rig.ledger, spec, begun.claim), Committed)
+    except (Refused, UnappliedChange):
+        settle(rig.ledger, spec, run, succeeded=False, reason="a task failed")
+        raise
     settle(rig.ledger, spec, run, succeeded=True)
     return True
 
 
 def drain(rig, spec):
     assert not all(run_once(rig, spec) for _ in range(50)), "the backlog does not end"
+
+
+def drain_with_loss(rig, spec, message):
+    """Expect one halt for changes that cannot be applied, and continue as `ratchet accept-loss` does."""
+    with pytest.raises((Refused, UnappliedChange), match=message):
+        drain(rig, spec)
+    assert accept(rig.ledger, spec, "a test", "me")
+    drain(rig, spec)
 
 
 def query(url, statement):

@@ -1,18 +1,22 @@
 """The connector settings that ratchet recommends have the promised effect in real Debezium."""
 
 import json
+import os
 import re
+import sys
 from uuid import uuid4
 
 import pytest
 
+from ratchet import Pipeline, Route
 from ratchet.spec.loading import load_pipeline
 from tests.kafka.test_init import init as init
 from tests.ledger.guides.example import blocks_of
+from tests.ledger.mirrors.remedies import changed
 from tests.until import until
 
 from .connector import of_postgres
-from .routed import drain, query
+from .routed import drain, drain_with_loss, query
 from .test_debezium import source as source
 from .test_source_changes import drain_accepting, ratchet, reported, signal_settings
 from .test_source_changes import worker as worker
@@ -40,8 +44,12 @@ class Capture:
     def wait(self, table, count):
         until(f"{table} has {count} events", lambda: self.published(table) >= count, 60)
 
-    def mirror(self, table):
+    def mirror(self, table, order=None):
         ratchet("init", "shop", "--pattern", rf"{self.prefix}\.public\.{table}")
+        if order:
+            (route,) = load_pipeline("shop").routes
+            ordered = Route(route.source, sinks=[changed(route.sinks[0], order=order)])
+            sys.modules[f"{os.environ['RATCHET_PIPELINES']}.shop"].PIPELINE = Pipeline(name="shop", routes=[ordered])
         ratchet("migrate", "shop")
         return load_pipeline("shop")
 
@@ -61,10 +69,11 @@ def test_reselection_supplies_unchanged_large_values(worker, rig, source, init):
     query(source, "insert into large select n, n, repeat('large', 3000) from generate_series(1, 2) n")
     with capture.running():
         capture.wait("large", 2)
-        spec = capture.mirror("large")
+        # An ordered sink cannot take the value from its previous row.
+        spec = capture.mirror("large", order="n")
         query(source, "update large set n = 9 where id = 1")
         capture.wait("large", 3)
-        drain_accepting(rig, spec)
+        drain_with_loss(rig, spec, "offset 2 was rejected: column v")
     assert "ReselectColumnsPostProcessor" in ratchet("status", "shop")
     properties = blocks_of("debezium.md", "### Reselect large values")[0].text
     with capture.running(re.findall("(.+)=(.+)", properties)):

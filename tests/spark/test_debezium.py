@@ -112,7 +112,8 @@ def test_the_table_of_a_binary_log_is_the_table_that_changed_across_files_and_pa
     with Apicurio(tmp_path / "registry") as registry, MariaDB(tmp_path / f"mariadb-{prefix}") as source:
         source.run(
             "create database shop; use shop; create table things (id bigint primary key, name varchar(100) not null, "
-            "price decimal(12,2)); insert into things values (1, 'before', 0.25), (2, 'before', null)"
+            "price decimal(12,2), version bigint not null); "
+            "insert into things values (1, 'before', 0.25, 0), (2, 'before', null, 0)"
         )
         settings = {**of_mysql(source.port, PASSWORD, "shop", rig.kafka), **in_avro(registry.endpoint)}
         # By the price, so that a key is now in one partition and now in another.
@@ -126,7 +127,7 @@ def test_the_table_of_a_binary_log_is_the_table_that_changed_across_files_and_pa
         rig.client.admin.create_topics({changed: {"num_partitions": 3, "replication_factor": 1}})
         connector.start()
         declared = Debezium(
-            "id bigint not null, name string, price decimal(12,2)",
+            "id bigint not null, name string, price decimal(12,2), version bigint not null",
             envelope="place decimal(38,0) from _binlog not null",
             registry="schemas",
         )
@@ -137,8 +138,8 @@ def test_the_table_of_a_binary_log_is_the_table_that_changed_across_files_and_pa
                 Upsert(
                     "things_here",
                     key="id bigint",
-                    columns="name string, price decimal(12,2), place decimal(38,0)",
-                    order="place",
+                    columns="name string, price decimal(12,2), version bigint, place decimal(38,0)",
+                    order="version",
                 )
             ],
             max_records=40,
@@ -146,24 +147,27 @@ def test_the_table_of_a_binary_log_is_the_table_that_changed_across_files_and_pa
         )
         migrate(rig.ledger.url, [spec])
         rig.endpoints = {"schemas": registry.endpoint}
-        drained = count()
+        drained, versions = count(), count(1, 3)
+        rekey = "update ignore things set id = id + 100, version = @version + 2 where id = @key"
         for number in range(3):
             for _ in range(20):
                 asked = [
-                    "replace into things values (@key, 'new', @price)",
-                    "update things set price = price + 1 where id in (@key, @other)",
+                    "replace into things values (@key, 'new', @price, @version)",
+                    "update things set price = price + 1, version = @version + 1 where id in (@key, @other)",
                     *(["delete from things where id = @other"] if rng.random() < 0.3 else []),
-                    *(["update ignore things set id = id + 100 where id = @key"] if rng.random() < 0.2 else []),
+                    *([rekey] if rng.random() < 0.2 else []),
                 ]
                 numbers = {
                     "key": rng.randrange(1, 30),
                     "other": rng.randrange(1, 30),
                     "price": rng.randrange(10**6) / 4,
+                    "version": next(versions),
                 }
                 source.run("use shop; " + "; ".join(asked), **numbers)
             if number == 1:
                 connector.kill()
-            source.run("flush binary logs; insert into shop.things values (@mark, 'mark', 0)", mark=1000 + number)
+            mark = "flush binary logs; insert into shop.things values (@mark, 'mark', 0, @version)"
+            source.run(mark, mark=1000 + number, version=next(versions))
             if number == 1:
                 connector.start()
             rows = [
@@ -177,6 +181,9 @@ def test_the_table_of_a_binary_log_is_the_table_that_changed_across_files_and_pa
 
             until("the table is here as it is there", is_here, 180)
         assert sum(end > 0 for end in rig.client.offsets(changed).stable.values()) == 3
+        with psycopg.connect(rig.ledger.url) as conn:
+            places = conn.execute("select place from things_here order by version, place").fetchall()
+        assert places == sorted(places), "`_binlog` grows across files"
         assert [fault for check in verify(rig.ledger, spec) for fault in check.faults] == []
         connector.kill()
 

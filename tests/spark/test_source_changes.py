@@ -27,7 +27,7 @@ from tests.mariadb import PASSWORD, MariaDB
 from tests.until import until
 
 from .connector import Connector, in_avro, logical, of_mysql, of_postgres
-from .routed import drain, faults, query
+from .routed import drain, drain_with_loss, faults, query
 from .test_debezium import source as source
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(900)]
@@ -56,7 +56,8 @@ TABLES = {
     "renamed": Change(
         "int not null", "renamed_column", "alter table {} rename column v to cost; insert into {} values (7, 7, 7)"
     ),
-    "large": Change("text", "unavailable_value", "update {} set n = 9 where id = 1"),
+    "large": Change("text", None, "update {} set n = 9 where id = 1"),
+    "rekeyed": Change("text", "unavailable_value", "update {} set id = 9 where id = 1", events=3),
 }
 ROWS = 6
 
@@ -115,8 +116,9 @@ def test_printed_remedies_restore_equal_tables(
 ):
     prefix, signals, is_postgres = f"shop_{uuid4().hex[:8]}", rig.topic(), database == "postgres"
     schema = "public" if is_postgres else "shop"
-    # The flattening transformation drops truncations.
-    tables = {name: each for name, each in TABLES.items() if (name, encoding) != ("emptied", "flattened")}
+    # The flattening transformation drops truncations and deletions.
+    dropped = ("emptied", "rekeyed") if encoding == "flattened" else ()
+    tables = {name: each for name, each in TABLES.items() if name not in dropped}
     topics = {name: f"{prefix}.{schema}.{name}" for name in tables}
     settings = {
         "skipped.operations": "none",
@@ -160,9 +162,10 @@ def test_printed_remedies_restore_equal_tables(
         for name, change in tables.items():
             execute(f"create table {schema}.{name} (id int primary key, n int, v {change.type})")
             execute(f"insert into {schema}.{name} values " + ", ".join(f"({n}, {n}, {n})" for n in range(1, ROWS + 1)))
-        if is_postgres:
-            execute("alter table large alter v set storage external")
-        execute(f"update {schema}.large set v = repeat('large', 3000)")
+        for name in tables.keys() & {"large", "rekeyed"}:
+            if is_postgres:
+                execute(f"alter table {name} alter v set storage external")
+            execute(f"update {schema}.{name} set v = repeat('large', 3000)")
 
         with connector(f"{prefix}_first"):
             await_events(ROWS * len(tables))
@@ -175,23 +178,24 @@ def test_printed_remedies_restore_equal_tables(
         execute(f"delete from {schema}.missed where id = 2")
         stack.enter_context(connector(f"{prefix}_second"))
         await_events(ROWS * len(tables) - 1)
-        drain(rig, spec)
+        drain_with_loss(rig, spec, "omits 1 row of sink 'shop.missed'")
         assert reported() == [("missed", "missed_deletions")]
         retype = "alter table {} alter v type" if is_postgres else "alter table {} modify v"
         for name, change in tables.items():
             execute(change.statements.replace("RETYPE", retype).replace("{}", f"{schema}.{name}"))
         await_events(sum(change.events for change in tables.values()))
-        drain_accepting(rig, spec)
+        drain_with_loss(rig, spec, "was rejected")
         remedies = Remedies(spec).follow(ratchet("status", "shop"))
-        # MariaDB logs whole rows.
-        differing = [name for name, each in tables.items() if each.cause and (is_postgres or name != "large")]
+        # MariaDB logs whole rows, and a truncation can be applied if the topic has one partition.
+        applied = {"rekeyed": not is_postgres, "emptied": partitions == 1}
+        differing = [name for name, each in tables.items() if each.cause and not applied.get(name)]
         assert reported() == sorted((name, tables[name].cause) for name in differing)
         verified = CliRunner().invoke(cli.app, ["verify", "shop"], catch_exceptions=False)
         assert (verified.exit_code, verified.stdout.count(" FROM SOURCE: ")) == (3, len(differing))
 
         spec = sys.modules[f"{os.environ['RATCHET_PIPELINES']}.shop"].PIPELINE = remedies.spec
         assert remedies.migrate
-        (release,) = re.findall(r"`ratchet (release .*?)`", ratchet("migrate", "shop"))
+        assert "`ratchet release " in ratchet("migrate", "shop")
         for topic in remedies.full_identity:
             execute(f"alter table {topic.partition('.')[2]} replica identity full")
         names = [topic.partition(".")[2] for topic in sorted(remedies.snapshots)]
@@ -217,12 +221,7 @@ def test_printed_remedies_restore_equal_tables(
         (obsolete,) = re.findall(r"`ratchet (release shop --from.*?)`", ratchet("status", "shop"))
         ratchet(*obsolete.replace("…", "reloaded").split())
         drain(rig, spec)
-        # An update that lacks a value can never be loaded.
-        remaining = query(rig.ledger.url, "select error ~ 'does not have values' from ratchet.dead_letters")
-        assert remaining == [(True,)] * is_postgres
-        if remaining:
-            ratchet(*release.replace("…", "widened").split())
-        drain(rig, spec)
+        assert query(rig.ledger.url, "select error from ratchet.dead_letters") == []
         assert_equal_tables()
         ratchet(*replay.replace("…", "changed").split())
         drain(rig, spec)
