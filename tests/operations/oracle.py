@@ -45,6 +45,7 @@ class Sink:
     kind: str
     declared: bool = True
     has_note: bool = False
+    has_maximum: bool = False
     is_wide: bool = False
     was_retired: bool = False
     txids: dict[int, bool] = field(default_factory=dict)

@@ -125,6 +125,10 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
             sinks.append(SINKS[sink.kind](name, more, to))
             if sink.parent:
                 sinks[-1] = sinks[-1].model_copy(update={"of": sink.parent})
+            elif sink.kind == "Accumulate":
+                # `of="records"` only states the default, so it comes and goes as sinks are added.
+                stated = {"of": "records"} if (db.salt + len(db.sinks)) % 2 else {}
+                sinks[-1] = sinks[-1].model_copy(update=stated | ({"max": AMOUNT} if sink.has_maximum else {}))
             elif db.totals_of(name):
                 # The key of totals with destinations cannot be null.
                 sinks[-1] = sinks[-1].model_copy(update={"columns": sinks[-1].columns.replace("city string", CITY)})

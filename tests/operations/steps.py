@@ -172,10 +172,11 @@ class Operator(Deployment):
         self.compared[f"{name} --dry-run"] += 1
         return result
 
-    def migrate(self) -> None:
+    def migrate(self, accept_partial: bool = False) -> None:
         """Deploy the spec that the oracle describes."""
         spec = specs.pipeline(self.db, self.destinations)
-        result = self._after_dry_run("migrate", partial(migrations.migrate, self.ledger.url, [spec]))
+        command = partial(migrations.migrate, self.ledger.url, [spec], accept_partial=accept_partial)
+        result = self._after_dry_run("migrate", command)
         self.spec = spec
         check_recommendations(self, "\n".join(migrations.lines_of(result)))
 
@@ -686,14 +687,14 @@ class Operator(Deployment):
     # Spec changes
 
     @contextmanager
-    def _migration(self, may_refuse: object = False) -> Iterator[None]:
+    def _migration(self, may_refuse: object = False, accept_partial: bool = False) -> Iterator[None]:
         """Deploy the changes that the block makes to the oracle, or undo them if `migrate` refuses."""
         before = deepcopy(self.db)
         yield
         self.oracle.recompute_totals()
         try:
             with self._refusal(may_refuse):
-                self.migrate()
+                self.migrate(accept_partial)
         except RatchetError:
             self.oracle.db = before
             raise
@@ -772,6 +773,11 @@ class Operator(Deployment):
     def add_column(self, sink: str) -> None:
         with self._migration():
             self.db.sinks[sink].has_note = True
+
+    def add_maximum(self, sink: str, accept_partial: bool) -> None:
+        """Add an aggregate to an Accumulate. The oracle does not model its values, so no sequence draws this step."""
+        with self._migration(not accept_partial and self.db.sinks[sink].rows(), accept_partial):
+            self.db.sinks[sink].has_maximum = True
 
     def rename_field(self, note_fields: tuple[str, ...]) -> None:
         """Let the producer rename the note, if it has not yet, and deploy a spec that reads these fields."""

@@ -4,7 +4,7 @@ import pytest
 
 from .keeping import KeepingOperator
 from .kept_oracle import FOREVER
-from .machine import APPLIED, perform
+from .machine import APPLIED, REFUSED, perform
 from .options import OPTION_CHECKS, LocalClosingOperator, StartingOperator, TotalsOperator
 from .servers import Servers
 
@@ -31,6 +31,20 @@ def test_grand_total_after_a_void_and_of_an_empty_parent(postgres, tmp_path):
         apply(operator, ("deploy", [("First", None)]), PREPARE, ("void", 1))
         apply(operator, COMMIT, ("add_sink", "Upsert", None))
         assert operator.query("select amount_sum, n from sink_1_all") == [{"amount_sum": None, "n": 0}]
+
+
+@pytest.mark.parametrize("salt", [0, 1])
+def test_added_aggregate_is_partial_until_a_replay(postgres, tmp_path, salt):
+    with TotalsOperator(Servers(tmp_path, postgres.ledger_url), salt, dry_runs=True) as operator:
+        apply(operator, ("deploy", [("Append", None), ("Accumulate", None)]), COMMIT, PREPARE)
+        assert operator.spec.sink("sink_1").of == ("records" if salt else None)
+        assert perform(operator, "add_maximum", "sink_1", False) == REFUSED
+        for step in [("add_maximum", "sink_1", True), COMMIT]:
+            assert perform(operator, *step) == APPLIED, operator.trace
+        assert any("amount_max" in fault for fault in operator.verify(set()))
+        apply(operator, ("replay_stale",), ("add_sink", "Append", None), COMMIT)
+        expected = operator.query("select city, max(amount) as amount_max from sink_0 group by 1 order by 1")
+        assert operator.query("select city, amount_max from sink_1 order by 1") == expected
 
 
 def test_local_times_and_replaced_nul_in_a_backfill(postgres, tmp_path):
