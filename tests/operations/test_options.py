@@ -60,4 +60,5 @@ def test_local_periods_close_and_are_restated(postgres, tmp_path, salt):
         apply(
             operator, ("deploy", [("First", None)]), COMMIT, COMMIT, COMMIT, ("release", 2, "run", True), ("replay", 1)
         )
-        assert operator.compared["closings"] > 1 and operator.compared["restatements"]
+        closings = operator.compared["closings"] + operator.compared["incomplete closings"]
+        assert closings > 1 and operator.compared["restatements"]

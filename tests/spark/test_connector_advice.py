@@ -18,7 +18,7 @@ from tests.until import until
 from .connector import of_postgres
 from .routed import drain, drain_with_loss, query
 from .test_debezium import source as source
-from .test_source_changes import drain_accepting, ratchet, reported, signal_settings
+from .test_source_changes import ratchet, reported, signal_settings
 from .test_source_changes import worker as worker
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(400)]

@@ -18,7 +18,6 @@ from typer.testing import CliRunner
 
 from ratchet import cli
 from ratchet.commands import context
-from ratchet.errors import UnappliedChange
 from ratchet.spec.loading import load_pipeline
 from tests.apicurio import Apicurio
 from tests.kafka.test_init import init as init
@@ -78,14 +77,6 @@ def ratchet(*arguments):
     print(f"$ ratchet {' '.join(arguments)}\n{'' if '--json' in arguments else result.output}")
     assert result.exit_code == 0
     return result.stdout
-
-
-def drain_accepting(rig, spec):
-    """Load a backlog that stops at rejected changes, and keep those as dead letters."""
-    with pytest.raises(UnappliedChange, match="ratchet accept-loss shop"):
-        drain(rig, spec)
-    ratchet("accept-loss", "shop", "--reason", "a test")
-    drain(rig, spec)
 
 
 def reported():
