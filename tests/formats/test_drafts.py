@@ -293,10 +293,13 @@ def test_a_draft_decodes_its_own_sample(init, data, shape):
     values = {"object": rows, "array": [rows], "event": [*map(change, rows)]}[shape]
     draft = init(values, keys=[{"primary": 1}] * len(values))
     names = {column.source.names[0]: column.name for column in draft.spec.source.value.written}
+    types = {column.source.names[0]: str(column.type) for column in draft.spec.source.value.written}
     assert names.keys() == fields.keys() and len(draft.rows) == len(rows), draft.output
     for sent, stored in zip(rows, draft.rows, strict=True):
         for field, value in sent.items():
-            assert (stored[names[field]] is None) == (value is None)
+            # Beside numbers or times, an empty text stands for a missing value.
+            is_missing = value == "" and types[field] not in ("string", "json")
+            assert (stored[names[field]] is None) == (value is None or is_missing)
             if type(value) in (int, float, Decimal):
                 assert Decimal(str(stored[names[field]])) == Decimal(str(value))
 
