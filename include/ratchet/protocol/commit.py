@@ -390,7 +390,7 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
         ):
             committers.watch(sink, of)
             applied[sink.name] = sink.fold(conn, of)
-            source.check(sink, row.txid)
+        source.check(sink, row.txid)
     calls = committers.run()
     check_constraints(conn, spec)
     decide(
@@ -525,7 +525,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
             committers.before_refold(sink, left)
             source.before_refold(sink, of, left)
             applied[sink.name] = sink.refold(conn, of, left, line.head) | measured(conn, now, sink, of)
-            source.check(sink, line.head)
+        source.check(sink, line.head)
     calls = {} if repaired else committers.run()
     check_constraints(conn, spec)
     decide(conn, now, applied, started, "replays and releases commit as soon as they are prepared", calls)

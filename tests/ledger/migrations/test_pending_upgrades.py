@@ -20,6 +20,7 @@ def upgrade_after(ledger, statement, **values):
         conn.execute(text(statement), values)
         conn.execute(text("alter table ratchet.pipelines drop upgrade_pending, drop field_history"))
         conn.execute(text("alter table ratchet.slices drop field_history"))
+        conn.execute(text("alter table ratchet.targets drop changes"))
         conn.execute(text("update ratchet.alembic_version set version_num = '0027_change_cursor'"))
     migrate(ledger.url, [])
 

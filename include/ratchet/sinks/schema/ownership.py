@@ -26,7 +26,7 @@ def required_privileges(conn: Connection) -> tuple[TablePrivileges, TablePrivile
     Delta tables are not included, because only the pipeline role may access them.
     """
     pipelines: TablePrivileges = {}
-    for row in conn.execute(sa.select(targets)).all():
+    for row in conn.execute(sa.select(targets.c.schema, targets.c.name, targets.c.fold)).all():
         relation = row.schema, row.name
         if _is_sink_relation(conn, relation, row.fold["shows"]):
             pipelines[relation] = _PIPELINE_PRIVILEGES[row.fold["shows"]]
