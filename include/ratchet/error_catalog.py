@@ -297,11 +297,11 @@ EXPLAINED = (
     Explanation(
         errors.Refused,
         "The transaction's rows failed a check before commit.",
-        "A gate, or the validation of a slice's result, rejects the written rows.",
+        "A gate, a renamed field, a change that cannot be applied, or the validation of a slice rejects the rows.",
         "the epoch is aborted; each later run starts a new one until `max_failures` halts the pipeline",
         (
             "Run `ratchet history NAME TXID` to see the reason.",
-            "Correct the transform or the gate, deploy the change, and run `ratchet retry NAME`.",
+            "Follow its remedy or correct the transform or the gate, deploy the change, and run `ratchet retry NAME`.",
             "Alternatively, skip the transaction's records with `ratchet void NAME TXID --reason …`.",
         ),
     ),

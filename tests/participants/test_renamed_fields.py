@@ -2,6 +2,8 @@
 
 import random
 
+import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
 from ratchet import Accumulate, Append, Debezium, Json, KafkaConnect, Pipeline, Topic, Upsert
@@ -155,3 +157,17 @@ def test_sent_null_does_not_hide_a_rename_in_its_batch(sandbox):
     box.commit(OLD)
     with pytest.raises(Refused, match="lacks the field amount"):
         box.commit([{**OLD[0], "amount": None}, *[NEW] * 200])
+
+
+def in_cents(records: pa.Table):
+    amount = pc.coalesce(records["amount_cents"], pc.multiply(records["amount"], pa.scalar(100, pa.int32())))
+    return {"sums": records.drop_columns("amount").append_column("amount", amount)}
+
+
+def test_changed_unit_is_converted_in_a_transform(sandbox):
+    box = sandbox(totals())
+    with pytest.raises(Refused, match="If its unit or meaning changed too, declare the new field as another column"):
+        box.commit([*OLD, NEW])
+    box.deploy(totals("amount int, amount_cents int", transform=f"{__name__}:in_cents"))
+    box.commit()
+    assert box.query("select amount_sum from sums") == [{"amount_sum": 10_020}]

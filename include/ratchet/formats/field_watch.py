@@ -72,6 +72,9 @@ class FieldWatch:
                 # A member's null may have been sent, so only a new member of the same struct suggests a rename.
                 others = (name for name in record.undeclared if name.startswith(parent))
                 names = {digest(name): "" if self._private else ascii(name)[1:-1][:200] for name in sorted(others)[:50]}
+                if row and not is_nullable and names.keys() - history.known:
+                    earlier = set(map(digest, reopened(max(row - ENOUGH, 0), row).undeclared))
+                    names = {key: name for key, name in names.items() if key not in earlier}
                 findings.lacks[path] = Lack(_times(rows, np.array([row]))[0], rows["_partition"][row].as_py(), names)
                 # The last null says nothing about where the new field began.
                 suspects += [0 if is_nullable else row] if names.keys() - history.known else []
