@@ -38,7 +38,9 @@ def test_upgrade_needs_no_new_grants(roles, tmp_path):
     owner, tree = roles.url(roles.owner), extract(RELEASE, tmp_path, "include/ratchet")
     output = python(tree, "-c", OLD_DEPLOYMENT, owner, roles.pipeline, roles.reader)
     assert output.split()[-1] == pipeline(close=None).code_hash
-    assert migrate(owner, [pipeline()]).before == "0009_chunks"
+    # The unchanged spec comes first, so that the queued replay knows its format.
+    assert migrate(owner, [pipeline(close=None)]).before == "0009_chunks"
+    migrate(owner, [pipeline()])
     shop = Shop(pipeline())
     shop.spec, shop.url, shop._runs = pipeline(), roles.url(roles.pipeline), count(10)
     shop._topics = ["sales"]

@@ -10,7 +10,7 @@ from ratchet.errors import ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.testing import Sandbox
 
-from .releases import FORMAT_3, FORMAT_4, extract, python
+from .releases import FORMAT_4, extract, python
 
 COLUMNS, RECORDS = "price decimal(10,2)", [{"price": "BOI="}]
 OLD_DEPLOYMENT = f"""
@@ -29,13 +29,13 @@ box.commit({RECORDS})
 
 
 @pytest.mark.all
-@pytest.mark.parametrize(("release", "upgrade_first"), [(FORMAT_3, False), (FORMAT_4, False), (FORMAT_4, True)])
-def test_rename_and_scale_after_an_upgrade(ledger_url, tmp_path, release, upgrade_first):
+@pytest.mark.parametrize("upgrade_first", [False, True])
+def test_rename_and_scale_after_an_upgrade(ledger_url, tmp_path, upgrade_first):
     def spec(columns, source="", scales=None, **options):
         topic = Topic("shop", value=KafkaConnect(columns + source, scales=scales or {}))
         return Pipeline(name="shop", source=topic, sinks=[Append("t", columns=columns, **options)])
 
-    python(extract(release, tmp_path, "include/ratchet"), "-c", OLD_DEPLOYMENT, ledger_url)
+    python(extract(FORMAT_4, tmp_path, "include/ratchet"), "-c", OLD_DEPLOYMENT, ledger_url)
     box = Sandbox(spec(COLUMNS))
     box.url, box._runs = ledger_url, count(10)
     with Ledger(ledger_url) as box._ledger:

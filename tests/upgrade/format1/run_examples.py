@@ -5,10 +5,13 @@ The run named "prepared" stops before its commit.
 
 import sys
 from functools import partial
+from pathlib import Path
+from runpy import run_path
 
 from ratchet.spark import engine
-from tests.upgrade.releases import moved
 
+# The old tree has a `tests` package of its own.
+moved = run_path(str(Path(__file__).parents[1] / "releases.py"))["moved"]
 load_pipelines = moved("spec.loading", "specs").load_pipelines
 Ledger, Run = moved("ledger.connection", "ledger").Ledger, moved("ledger.work", "transaction").Run
 Kafka, take_try = moved("source.kafka", "kafka").Kafka, moved("protocol.votes", "votes").take_try
