@@ -19,6 +19,7 @@ TOLD = (
     r"another attempt with the same number has taken over the slice, because the ledger was restored",
     r"the job read .+, but the slice's ranges are .+$",
     r"its written rows are missing",
+    r"the table no longer exists, so this attempt is obsolete",
     r"^line: the ledger has no request of run ",
 )
 """What a job or a run of before may be told besides."""
