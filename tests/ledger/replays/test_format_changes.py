@@ -200,7 +200,8 @@ def test_a_late_payment_keeps_its_amount(loaded, is_replayed):
 @slow
 def test_a_widened_decimal_is_released_at_its_scale(loaded):
     def spec(digits, **scales):
-        return shop(KafkaConnect(f"id int, v decimal({digits})", scales=scales), f"id int, v decimal({digits})")
+        columns = f"id int, v decimal({digits})"
+        return shop(KafkaConnect(columns, decimals="precise", scales=scales), columns)
 
     box = loaded(spec("3,2"), [{"id": 1, "v": "BOI="}])
     box.deploy(spec("12,4"))

@@ -5,6 +5,7 @@ import json
 import re
 from contextlib import ExitStack
 from decimal import Decimal
+from functools import partial
 
 import msgspec
 import pyarrow as pa
@@ -148,7 +149,7 @@ def test_a_changed_scale_needs_acceptance(loaded, kind):
 
     def spec(digits, **scales):
         ddl = f"v decimal({digits})"
-        return shop(declare(ddl, scales=scales), Upsert("t", key="id int", columns=ddl), "id int")
+        return shop(declare(ddl, decimals="precise", scales=scales), Upsert("t", key="id int", columns=ddl), "id int")
 
     box = loaded(spec("10,2"), [Record(encode({"id": 1, "v": "BOI="}), key="1")])
     box.deploy(spec("12,4", v=4))
@@ -201,7 +202,7 @@ LOSSES = {
         "v is null",
     ),
     "nested scale": (
-        *pair(KafkaConnect, "v array<decimal(9,2)>", "v array<decimal(9,3)>"),
+        *pair(partial(KafkaConnect, decimals="precise"), "v array<decimal(9,2)>", "v array<decimal(9,3)>"),
         {"id": 1, "v": ["BOI="]},
         "scale 3",
     ),
