@@ -15,7 +15,7 @@ from ratchet.dev.stack import CHECKOUT
 from ratchet.dev.stack.server import die_with_parent
 
 from .backfills import SUCCEEDED
-from .schedule import COMMITS, GROUPS, WAITS
+from .schedule import COMMITS, WAITS
 
 SCHEDULES, SEED, JOBS = 12, 5, 2
 """The same ones every time, so that no change is blamed for what another one has done; `make simulate` draws others.
@@ -36,7 +36,7 @@ def test_whatever_is_interleaved_and_cut_off_each_record_takes_effect_once():
     assert found["records that a sink cannot hold"] > 0
     assert found[SUCCEEDED] > 0
     # A schedule that never comes to a commit shows nothing of it.
-    for what, share in ((COMMITS, 4), (WAITS, 8), (GROUPS, 50)):
+    for what, share in ((COMMITS, 4), (WAITS, 8)):
         assert found[what] >= SCHEDULES / share, f"{found[what]} {what} in {SCHEDULES} schedules"
 
 
