@@ -16,6 +16,7 @@ from .readers import tuples
 
 OLD = [{"id": n, "amount": 1, "trace": "t"} for n in range(100)]
 NEW = {"id": 100, "amount_cents": 20, "trace": "t"}
+BOTH, NULL = {**NEW, "amount": 20}, {**OLD[0], "amount": None}
 
 
 def totals(columns="amount int", ignored=(), **options):
@@ -51,7 +52,9 @@ def test_rename_is_refused_until_the_spec_decides(sandbox, commits, corrected, e
         pytest.param([[*OLD[:99], NEW]], id="too few"),
         pytest.param([OLD, [{"id": 1, "trace": "t"}], [NEW]], id="optional"),
         pytest.param([[*OLD, {"id": 1, "trace": "t"}]], id="no new field"),
-        pytest.param([OLD, [{**NEW, "amount": 1}], [NEW]], id="both names"),
+        pytest.param([OLD, [BOTH], [BOTH]], id="both names"),
+        pytest.param([[BOTH, *OLD], [NEW]], id="both from the start"),
+        pytest.param([[NULL, {"id": 1}, NULL, *OLD], [BOTH], [NEW]], id="optional and nullable"),
         pytest.param([OLD, [{**NEW, "amount": None}]], id="sent as null"),
     ],
 )
@@ -60,6 +63,26 @@ def test_either_change_alone_loads(sandbox, commits):
     for records in commits:
         box.commit(records)
     assert tuples(box, "select n from sums") == [(sum(map(len, commits)),)]
+
+
+@pytest.mark.parametrize(
+    "commits",
+    [
+        pytest.param([OLD, [BOTH] * 150, [NEW]], id="three commits"),
+        pytest.param([OLD, [*[BOTH] * 150, NEW]], id="new name first"),
+        pytest.param([[*OLD, *[BOTH] * 150], [NEW]], id="old name last"),
+        pytest.param([[*OLD, *[BOTH] * 150, NEW]], id="one commit"),
+        pytest.param([[NULL, *OLD[1:]], [BOTH] * 150, [NEW]], id="nullable"),
+    ],
+)
+def test_rename_in_two_steps_is_refused(sandbox, commits):
+    box = sandbox(totals())
+    with pytest.raises(Refused, match="offset 250 lacks the field amount, .*: amount_cents\\."):
+        for records in commits:
+            box.commit(records)
+    box.deploy(totals("amount int from amount_cents or amount"))
+    box.commit()
+    assert tuples(box, "select amount_sum, n from sums") == [(151 * 20 + 100 - (NULL in commits[0]), 251)]
 
 
 @pytest.mark.parametrize(
@@ -112,14 +135,16 @@ def test_private_pipeline_neither_names_nor_stores_the_new_field(sandbox):
     assert "amount_cents" not in str(stored) and "trace" not in str(stored)
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_projection_of_mixed_events_loads(sandbox, seed):
+@pytest.mark.parametrize(("seed", "values"), [(0, [1]), (1, [1]), (2, [1, None]), (3, [1, None])])
+def test_projection_of_mixed_events_loads(sandbox, seed, values):
     generator, names = random.Random(seed), [f"f{n}" for n in range(30)]
     kinds = [generator.sample(names, 6) for _ in range(8)]
     box = sandbox(log(", ".join(f"{name} int" for name in ["id", *names[:10]])))
-    for size in (3, 40, 400, 1, 400):
+    for size in (3, 40, 400, 1, 400)[:: (-1) ** seed]:
         fields = ([*kind[:4], *generator.sample([*kind, *names], 2)] for kind in generator.choices(kinds, k=size))
-        box.commit([{"id": 1, **dict.fromkeys(each, 1)} for each in fields])
+        box.commit([{"id": 1, **{name: generator.choice(values) for name in each}} for each in fields])
+        names.append(f"added_after_{len(names)}")
+        generator.choice(kinds)[0] = names[-1] if size == 400 else "f0"
     assert tuples(box, "select count(*) from log") == [(844,)]
 
 
@@ -171,3 +196,12 @@ def test_changed_unit_is_converted_in_a_transform(sandbox):
     box.deploy(totals("amount int, amount_cents int", transform=f"{__name__}:in_cents"))
     box.commit()
     assert box.query("select amount_sum from sums") == [{"amount_sum": 10_020}]
+    box.commit([NEW])
+    (drift,) = box.drift()
+    assert "OTHER_NAME" in str([*drift.describe_vanished()]), "`trace` could be its new name"
+    box.deploy(totals("amount int, amount_cents int", ["trace"], transform=f"{__name__}:in_cents"))
+    box.commit([NEW])
+    (advice,) = box.drift()[0].describe_vanished()
+    assert "OTHER_NAME" not in advice and "ignored_fields" in advice
+    box.replay(1)
+    assert box.query("select amount_sum from sums") == [{"amount_sum": 10_060}]

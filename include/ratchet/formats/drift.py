@@ -75,6 +75,8 @@ class DriftDetector:
         """The declarations that were inferred from a large sample, which later batches reuse."""
         self.undeclared = frozenset[str]()
         """The names in the last report's sample, even in a private pipeline."""
+        self.absent, self._absent = frozenset[str](), set[str]()
+        """The declared names that a row of that sample lacks."""
 
     def watch(self, decoder: Decoder, declared: DeclaredFormat) -> Decoder:
         """Wrap a decoder so that its values are sampled, if it has `sample_rows` or `all_fields`."""
@@ -105,6 +107,7 @@ class DriftDetector:
     def examine(self, rows: Iterable[Record], coverage: Coverage) -> None:
         for row in rows:
             self._sampled += 1
+            self._absent |= coverage.absent(row.payload)
             fields = {path: value for path, value in coverage.unread(row.payload) if value is not None}
             for path, value in fields.items():
                 if path not in self._fields:
@@ -114,6 +117,7 @@ class DriftDetector:
     def report(self, decoded: Decoded) -> Drift | None:
         """Return the drift of the batch that was just decoded, or None if it has no rows except deletions."""
         fields, sampled, self._fields, self._sampled = self._fields, self._sampled, {}, 0
+        self.absent, self._absent = frozenset(self._absent), set()
         rows = len(decoded.parents) - (0 if decoded.deleted is None else decoded.deleted.true_count)
         if not rows:
             return None

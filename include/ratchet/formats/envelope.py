@@ -96,6 +96,7 @@ class Opened:
     drift: Drift | None = None
     sightings: Sightings | None = None
     undeclared: frozenset[str] = frozenset()
+    absent: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True)
@@ -261,6 +262,7 @@ class Envelope:
             self._drift.report(decoded),
             sightings,
             self._drift.undeclared,
+            self._drift.absent,
         )
 
     def _keyless(self, batch: pa.RecordBatch, parents: Rows, errors: Mapping[int, str]) -> set[int]:

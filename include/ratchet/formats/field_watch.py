@@ -16,9 +16,10 @@ import pyarrow.compute as pc
 
 from ratchet.formats.drift import ignored_by
 from ratchet.formats.envelope import Envelope, Opened
+from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.source import Topic
 from ratchet.spec.types import quoted
-from ratchet.values.field_history import ENOUGH, Findings, History, Lack, Time
+from ratchet.values.field_history import ENOUGH, RECORDS, Findings, History, Lack, Time
 from ratchet.values.sightings import digest
 
 _Rows = npt.NDArray[np.int64]
@@ -49,16 +50,26 @@ class FieldWatch:
             mask &= records["_partition"].to_numpy() == rows["_partition"][end - 1].as_py()
             return self._envelope(self._topic).open(records.filter(mask))
 
+        absent = frozenset[str]()
+        if len(initial := living[: self._missing(RECORDS)]):
+            start = opened if len(initial) == len(living) else reopened(0, int(initial[-1]) + 1)
+            findings.first.setdefault(RECORDS, []).extend(times := _times(rows, initial))
+            findings.initial = dict.fromkeys(map(digest, start.undeclared), times[0]) | findings.initial
+            # A deletion need not have the fields of a row.
+            absent = start.absent if len(living) == rows.num_rows else absent
+
         suspects: list[int] = []
         for column in self._topic.value.row_columns:
             values = rows[column.name] if len(living) == rows.num_rows else rows[column.name].take(living)
             for path, parent, cells, owners in self._fields(" or ".join(map(str, column.sources)), "", values, living):
                 if path in history.optional or path in findings.lacks:
                     continue
-                if missing := ENOUGH - history.counts.get(path, 0) - len(findings.first.get(path, ())):
+                if missing := self._missing(path):
                     findings.first.setdefault(path, []).extend(_times(rows, np.unique(owners)[:missing]))
                 is_nullable = path in history.nullable or path in findings.nullable
-                if not cells.null_count or (is_nullable and not has_new_field):
+                is_gone = not parent and column.name in opened.beside
+                is_sparse = not parent and _is_among(column, absent)
+                if not cells.null_count or (is_nullable and not (has_new_field or is_gone or is_sparse)):
                     continue
                 first_null, last_null = map(int, owners[np.flatnonzero(np.asarray(cells.is_null()))[[0, -1]]])
                 row = last_null if is_nullable else first_null
@@ -66,15 +77,22 @@ class FieldWatch:
                     # This null was sent, but a later one may not have been.
                     findings.nullable.add(path)
                     is_nullable, row = True, last_null
-                    if not has_new_field or column.name not in reopened(row, row + 1).beside:
+                    if not is_sparse and (not has_new_field or column.name not in reopened(row, row + 1).beside):
                         continue
+                if is_nullable and is_sparse:
+                    findings.lacks[path] = Lack(_times(rows, initial[:1])[0], rows["_partition"][0].as_py(), {})
+                    continue
                 record = reopened(row, row + 1)
                 # A member's null may have been sent, so only a new member of the same struct suggests a rename.
-                others = (name for name in record.undeclared if name.startswith(parent))
-                names = {digest(name): "" if self._private else ascii(name)[1:-1][:200] for name in sorted(others)[:50]}
-                if row and not is_nullable and names.keys() - history.known:
-                    earlier = set(map(digest, reopened(max(row - ENOUGH, 0), row).undeclared))
-                    names = {key: name for key, name in names.items() if key not in earlier}
+                others = {digest(name): name for name in sorted(record.undeclared) if name.startswith(parent)}
+                earlier = set[str]()
+                if is_nullable:
+                    # Earlier records may have lacked the field unnoticed, so one record needs a name that is quite new.
+                    earlier = findings.initial.keys() | (() if is_gone else history.known)
+                elif row and others.keys() - history.known:
+                    earlier = findings.initial.keys() & map(digest, reopened(max(row - ENOUGH, 0), row).undeclared)
+                keys = [key for key in others if key not in earlier and key not in history.initial][:50]
+                names = {key: "" if self._private else ascii(others[key])[1:-1][:200] for key in keys}
                 findings.lacks[path] = Lack(_times(rows, np.array([row]))[0], rows["_partition"][row].as_py(), names)
                 # The last null says nothing about where the new field began.
                 suspects += [0 if is_nullable else row] if names.keys() - history.known else []
@@ -86,6 +104,10 @@ class FieldWatch:
             elif first:
                 findings.seen_before |= set(map(digest, reopened(max(first - ENOUGH, 0), first).undeclared))
             self._is_suspected = first is not None
+
+    def _missing(self, path: str) -> int:
+        """Return the number of records that a field's history still needs."""
+        return ENOUGH - self._history.counts.get(path, 0) - len(self._findings.first.get(path, ()))
 
     def _fields(
         self, path: str, parent: str, values: pa.Array, owners: _Rows
@@ -102,6 +124,10 @@ class FieldWatch:
                 values, owners = values.drop_null(), owners[np.asarray(values.is_valid())]
             for member, cells in zip(values.type, values.flatten(), strict=True):
                 yield from self._fields(f"{path}.{quoted(member.name)}", f"{path}.", cells, owners)
+
+
+def _is_among(column: Column, names: frozenset[str]) -> bool:
+    return bool(names) and all(isinstance(each, FieldPath) and each.names[0] in names for each in column.sources)
 
 
 def _times(rows: pa.RecordBatch, indexes: _Rows) -> list[Time]:

@@ -10,7 +10,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, Vote, counted
 from ratchet.logs import get_logger
-from ratchet.protocol.renamed_fields import check_spelling
+from ratchet.protocol import renamed_fields
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.votes import Cast, cast_vote, vote_no
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -45,9 +45,13 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
     try:
         vote = _run_job(ledger, spec, work, run)
         reports = [Drift.from_json(each) for each in vote.drift]
-        if work.field_history is not None:
+        if (histories := work.field_history) is not None:
+            if not histories and any(drift.vanished for drift in reports):
+                # The job may have stored the history of earlier records.
+                with ledger.begin() as conn:
+                    histories = renamed_fields.read(conn, spec.name)
             for drift in reports:
-                check_spelling(drift, work.field_history)
+                renamed_fields.check_spelling(drift, histories)
     except Refused as refused:
         vote_no(ledger, work.token, str(refused))
         raise
@@ -63,7 +67,8 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
     # A release reads only dead letters, which do not show that a field has vanished.
     if work.releases is None:
         # `absent` covers the vanished fields, unless the pipeline has routes.
-        absent = [f"{each}. {rename_advice(each.field)}" for each in vote.absent or ()]
+        advice = {each.column: drift.advice(each.field) for drift in reports for each in drift.vanished}
+        absent = [f"{each}. {advice.get(each.column) or rename_advice(each.field)}" for each in vote.absent or ()]
         messages += absent or [message for drift in reports for message in drift.describe_vanished()]
     for message in (*messages, *vote.warnings):
         get_logger().warning(f"{work.token}: {message}")

@@ -70,5 +70,6 @@ def _describe(line: Line, path: str, lack: Lack) -> str:
         f"record {line.topics.said(lack.partition)} offset {lack.time[1]} lacks the field {path}, which all earlier "
         f"records had, and has a new field{': ' * bool(names)}{', '.join(names)}. If only its name changed, {remedy}. "
         "If its unit or meaning changed too, declare the new field as another column, and convert it in a transform. "
-        f"If it is optional, list it in Topic(ignored_fields=[{path.rpartition(' or ')[2]!r}])"
+        "In that case, or if the old field is optional, list it in "
+        f"Topic(ignored_fields=[{path.rpartition(' or ')[2]!r}])"
     )

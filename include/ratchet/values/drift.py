@@ -96,14 +96,21 @@ class Drift:
         for each in self.vanished:
             yield (
                 f"topic {self.topic} has no field {each.field} in the last {each.rows:,} row{'s' * (each.rows != 1)}, "
-                f"so column {each.column} is null. {rename_advice(each.field)}. Otherwise check the producer, or set "
-                "Topic(ignored_fields=…) if the field is optional"
+                f"so column {each.column} is null. {self.advice(each.field)}"
             )
+
+    def advice(self, field: str) -> str:
+        """Return the remedy for a vanished field. It has no other name if the columns read all sampled fields."""
+        ignore = "set Topic(ignored_fields=…) if the field is optional or another column has replaced it"
+        if self.sampled and not self.undeclared_count:
+            return f"Check the producer, or {ignore}"
+        return f"{rename_advice(field)}. Otherwise check the producer, or {ignore}"
 
 
 def rename_advice(field: str) -> str:
     """Return the remedy for a declared field that the records have under another name."""
-    return f"If the field was renamed, add its other name to the column: `from OTHER_NAME or {python_fragment(field)}`"
+    clause = f"from OTHER_NAME or {python_fragment(field)}"
+    return f"If the field was renamed and has the same unit, add its other name to the column: `{clause}`"
 
 
 def combine(reports: Iterable[Drift]) -> tuple[Drift, ...]:

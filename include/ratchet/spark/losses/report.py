@@ -54,7 +54,10 @@ def absent(old: Field, new: Field, *, is_rejected: bool = False) -> Cause:
         return problem, f"If the columns are unrelated, keep {old.name} in the format"
     if old.members != new.members or len(names) == 1 or not _is_valid(new, declaration):
         return problem, REJECTED[1]
-    return problem, f"If the field was renamed, declare the column as `{python_fragment(declaration)}`"
+    return problem, (
+        f"If the field was renamed, declare the column as `{python_fragment(declaration)}`. If its unit changed too, "
+        "declare both fields as columns instead, and convert one in a transform"
+    )
 
 
 def _is_valid(field: Field, declaration: str) -> bool:
