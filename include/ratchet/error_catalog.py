@@ -457,7 +457,8 @@ EXPLAINED = (
         "of its transaction replaces the row, so the sink would keep the old one.",
         "the slice is rejected and nothing is committed; the pipeline halts after `max_failures` runs",
         (
-            "Correct the spec as the message says, deploy it, and run `ratchet retry NAME` if the pipeline is halted.",
+            "Correct the spec as the message says and deploy it. Run `ratchet migrate NAME` if a sink has changed, "
+            "as for a wider number, and `ratchet retry NAME` if the pipeline is halted.",
             "If no spec can read a rejected record, run `ratchet accept-loss NAME --reason …` to keep it as a dead "
             "letter, and then have the source send the row again.",
         ),

@@ -35,7 +35,10 @@ Batches = Iterable[Any]
 Reader = Callable[[Sequence[OffsetRange], Callable[[Batches], dict[Key, int]]], dict[Key, int]]
 """Passes the records of some ranges to a function, and returns its result."""
 Decoder = Callable[[Any], Batches]
-"""Yields the rows of a batch that replace their keys whole, with `_partition`, `_key` and `_offset`."""
+"""Yields the rows of a batch that replace their keys whole, with `_partition`, `_key` and `_offset`.
+
+A truncation that the sinks apply is a row without a key.
+"""
 
 
 class _Letter(NamedTuple):
@@ -47,7 +50,7 @@ class _Letter(NamedTuple):
 
 
 def check(spec: Pipeline, work: SliceWork, written: SinkVote, read: Reader, decode: Decoder) -> None:
-    """Raise UnappliedChange for a slice's rejected change, unless a later record of the transaction replaces its key.
+    """Raise UnappliedChange for a slice's rejected change, unless a later record of the transaction replaces its row.
 
     `written` names the slice's dead letters. Replays are left to the check for losses, since their letters are known.
     """
@@ -70,9 +73,14 @@ def check(spec: Pipeline, work: SliceWork, written: SinkVote, read: Reader, deco
         ranges = [r for each in plan.cut_of(conn, row, work.token.epoch) for r in plan.read_ranges(work.topics, each)]
     ranges = [r for r in ranges if r.topic in branches and _follows_offsets(branches[r.topic])]
     last = _last_offsets(rejected, ranges, read, decode)
-    if remaining := [each for each in rejected if last.get((each.partition, each.key), -1) <= each.offset]:
+    if remaining := [each for each in rejected if not _is_replaced(each, last)]:
         topic = work.topics.name(remaining[0].partition)
         raise UnappliedChange(_describe(branches[topic], work, sinks[topic][0], remaining))
+
+
+def _is_replaced(letter: _Letter, last: dict[Key, int]) -> bool:
+    """The commit refuses a truncation that it cannot apply."""
+    return any(last.get((letter.partition, key), -1) > letter.offset for key in (letter.key, None))
 
 
 def _guarded_sinks(spec: Pipeline) -> list[DeclaredSink]:
@@ -109,9 +117,9 @@ def _letters(conn: Connection, spec: Pipeline, work: SliceWork, written: SinkVot
 def _last_offsets(
     letters: Sequence[_Letter], ranges: Sequence[OffsetRange], read: Reader, decode: Decoder
 ) -> dict[Key, int]:
-    """Return the offset of the last record that replaces each letter's key."""
-    keys = {(letter.partition, letter.key) for letter in letters if letter.key is not None}
-    first = {letter.partition: letter.offset for letter in reversed(letters) if letter.key is not None}
+    """Return the offset of the last record that replaces each letter's key, and that of the last truncation."""
+    keys = {(letter.partition, key) for letter in letters for key in (letter.key, None)}
+    first = {letter.partition: letter.offset for letter in reversed(letters)}
 
     def scan(batches: Batches) -> dict[Key, int]:
         last: dict[Key, int] = {}
@@ -141,8 +149,9 @@ def _describe(spec: Pipeline, work: SliceWork, sink: DeclaredSink, letters: Sequ
     else:
         cause = f"was rejected: {clause(letter.error)}"
         remedy = (
-            f"{remedy_for(letter.error) or 'Correct the spec'}. If no spec can read it, run {accept} to keep the "
-            "transaction's rejected changes as dead letters, and have the source send their rows again"
+            f"{remedy_for(letter.error) or 'Correct the spec'}. Then deploy it, and run `ratchet migrate {spec.name}` "
+            f"if a sink has changed. If no spec can read the record, run {accept} to keep the transaction's rejected "
+            "changes as dead letters, and have the source send their rows again"
         )
     others = f", as it would for {counted(len(letters) - 1, 'other record')} of the slice" if letters[1:] else ""
     return (

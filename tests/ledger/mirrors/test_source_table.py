@@ -88,6 +88,14 @@ class Source:
             self.unknown.add(key)
         return change("c" if is_new else "u", key, *self.rows[key][:2], PLACEHOLDER if is_unchanged else body)
 
+    def steps(self, count):
+        """Return some changes. One that no spec can read is followed, sooner or later, by a truncation."""
+        changes = [self.step() for _ in range(count)]
+        if TRUNCATE in changes:
+            unreadable = self.random.choice([change("c", 5, body="\0"), change("u", 1, body="\0"), Record(b"junk")])
+            changes.insert(self.random.randint(0, changes.index(TRUNCATE)), unreadable)
+        return changes
+
     @property
     def result(self):
         return {key: row for key, row in self.rows.items() if self.passes(key)}
@@ -122,7 +130,7 @@ def test_sink_equals_the_query_on_the_source(postgres, monkeypatch, transform, c
 
             box.commit([change("d", 0)])
             for _ in range(commits):
-                changes = [source.step() for _ in range(generator.choice([1, 3, 10]))]
+                changes = source.steps(generator.choice([1, 3, 10]))
                 if lacking := source.unknown & source.result.keys():
                     with pytest.raises(Refused, match=r"unchanged large value of column body.*accept-loss.*snapshot"):
                         box.commit(changes)
@@ -233,6 +241,17 @@ def test_history_without_the_large_column_loads(sandbox):
 def test_rejected_value_is_not_replaced_by_an_older_one(sandbox):
     with pytest.raises(UnappliedChange, match="offset 1 was rejected"):
         sandbox(spec_of()).commit([change("c", 1, body="old"), change("u", 1, body="new\0"), change("u", 1)])
+
+
+def test_truncation_replaces_only_earlier_rejected_changes(sandbox):
+    box, rejected = sandbox(spec_of()), change("c", 1, body="\0")
+    box.commit([rejected, TRUNCATE, change("c", 2, body="big")])
+    assert bodies(box.query("table orders")) == {2: "big"} and differences(box) == []
+    with pytest.raises(UnappliedChange, match="offset 5 was rejected"):
+        box.commit([rejected, TRUNCATE, rejected])
+    archive = sandbox(spec_of("archive"))
+    with pytest.raises(Refused, match="offset 1 is a truncation"):
+        archive.commit([rejected, TRUNCATE])
 
 
 def test_new_key_does_not_inherit_from_a_deleted_row(sandbox):

@@ -13,6 +13,7 @@ class DifferenceCause(StrEnum):
     MISSED_DELETIONS = "missed_deletions"
     UNAVAILABLE_VALUE = "unavailable_value"
     REJECTED_EVENT = "rejected_event"
+    UNREAD_EVENTS = "unread_events"
     SHORTENED_KEY = "shortened_key"
     ADDED_COLUMN = "added_column"
     RENAMED_COLUMN = "renamed_column"
@@ -32,6 +33,8 @@ class SourceDifference:
     remedy: str
     is_certain: bool = False
     """False if the same events could also come from a source that equals the table."""
+    has_skipped_changes: bool = False
+    """Whether changes of the source were left out, and nothing shows that later events have made up for them."""
 
     def __str__(self) -> str:
         label = "DIFFERS FROM SOURCE" if self.is_certain else "MAY DIFFER FROM SOURCE"

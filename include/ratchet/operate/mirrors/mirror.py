@@ -4,10 +4,17 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from sqlalchemy import exists, select
+
+from ratchet.ledger.schema import events, transactions
+from ratchet.ledger.states import State
 from ratchet.operate.mirrors.difference import DifferenceCause, SourceDifference
 from ratchet.protocol.mirror_state import MirrorState
+from ratchet.protocol.rejected_changes import ACCEPTED
+from ratchet.sinks.change_table import ChangeTable
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic
+from ratchet.values.sightings import Point
 
 SNAPSHOT = "snapshot the source table with the connector's `execute-snapshot` signal"
 
@@ -35,9 +42,29 @@ class Mirror(MirrorState):
             )
         return *start, SNAPSHOT, "move readers to the new table"
 
+    @property
+    def truncation(self) -> Point:
+        """The last truncation that the table has applied, before which no event matters, or zeros."""
+        return Point(*self.sink.truncation(self.conn)) if isinstance(self.sink, ChangeTable) else Point(0, 0)
+
+    def has_accepted_loss(self, first: int, last: int) -> bool:
+        """Return whether an operator has let one of these transactions commit without some of its changes."""
+        e, t = events.c, transactions.c
+        load = exists().where(e.pipeline == self.spec.name, e.txid.between(first, last), e.move == ACCEPTED)
+        # The replay of a voided transaction does not stop for its rejected changes.
+        is_accepted = (t.state == State.VOIDED) | (t.state == State.COMMITTED) & t.accept_loss
+        replay = exists().where(t.pipeline == self.spec.name, t.txid.between(first, last), is_accepted)
+        return bool(self.conn.scalar(select(load | replay)))
+
     def difference(
-        self, cause: DifferenceCause, problem: str, *steps: str, note: str = "", is_certain: bool = False
+        self,
+        cause: DifferenceCause,
+        problem: str,
+        *steps: str,
+        note: str = "",
+        is_certain: bool = False,
+        has_skipped_changes: bool = False,
     ) -> SourceDifference:
         remedy = "; ".join(steps)
         remedy = f"{remedy[0].upper()}{remedy[1:]}.{note and f' {note}.'}"
-        return SourceDifference(self.sink.name, self.topic, cause, problem, remedy, is_certain)
+        return SourceDifference(self.sink.name, self.topic, cause, problem, remedy, is_certain, has_skipped_changes)

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]: it has none
-from sqlalchemy import Time, cast, select
+from sqlalchemy import Time, cast, select, tuple_
 
 from ratchet.formats.connect.producers import TRUNCATION
 from ratchet.formats.envelope import Envelope
@@ -67,6 +67,7 @@ def _newest_letters(mirror: Mirror, start: SinkStart | None, source: int) -> lis
     c = dead_letters.c
     conditions = [c.pipeline == mirror.spec.name, c.topic_number == mirror.topic_number]
     conditions.append(~c.error.startswith(TRUNCATION, autoescape=True))
+    conditions.append(tuple_(c.txid, c.offset) >= mirror.truncation[:2])
     conditions += [~precedes(start, source)] if start else []
     for column, spans in mirror.sightings(Kind.UNAVAILABLE).items():
         # A private pipeline's reasons name only the column.
@@ -120,4 +121,5 @@ def _describe(mirror: Mirror, letters: Sequence[_Letter], *, has_older: bool, is
         f"run `ratchet release {name} --from {first} --to {max(txids)} --reason …`",
         note=". ".join(notes),
         is_certain=is_certain,
+        has_skipped_changes=mirror.has_accepted_loss(first, max(txids)),
     )

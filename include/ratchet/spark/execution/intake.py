@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.errors import IncompleteRead, MisreadValue, SettingsError
+from ratchet.formats.connect.producers import TRUNCATION
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row
 from ratchet.formats.field_watch import FieldWatch
 from ratchet.formats.suspect_times import TimeChecks
@@ -212,10 +213,17 @@ class Intake:
             yield opened
 
     def whole_rows(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-        """Yield the rows and deletions of those records that take no value from an earlier one."""
+        """Yield the rows and deletions of those records that take no value from an earlier one.
+
+        A truncation that the sinks apply follows as a row without a key.
+        """
         routes = {topic: replace(route, mirrored=False) for topic, route in (self.routes or {}).items()}
         for piece in replace(self, mirrored=False, routes=routes).decode(iter([batch])):
-            yield piece.rows
+            yield piece.rows.filter(piece.rows["_key"].is_valid())
+            if piece.dead.num_rows:
+                route = (self.routes or {}).get(self.topics.name(piece.dead["_partition"][0].as_py()), self)
+                is_truncation = pc.and_(pc.starts_with(piece.dead["error"], TRUNCATION), piece.dead["_key"].is_null())
+                yield from [piece.dead.filter(is_truncation)] if route.mirrored else ()
 
     def tally(self, inputs: Iterator[pa.RecordBatch]) -> Tally:
         """Decode a task's records, and return only their statistics."""
