@@ -13,7 +13,7 @@ from ratchet.ledger.gaps import Acceptance
 from ratchet.ledger.rows import Line, SliceRow, Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.topics import number_of, of_kafka
+from ratchet.ledger.topics import number_of, of_kafka, of_line
 from ratchet.ledger.transactions import (
     is_in,
     is_row,
@@ -96,8 +96,9 @@ def void(ledger: Ledger, spec: Pipeline, txid: int, reason: str, who: str, *, dr
             advice = Eligibility(conn, spec, line).advice(txid)
             raise IllegalMove(f"{_named(before)} is COMMITTED; it cannot become VOIDED{advice}")
         row = move(conn, before, State.VOIDED, who=who, why=reason, reason=reason, halted_at=None, claim_ended=True)
-        sink_gaps.record_void(conn, row, Acceptance(who, reason))
-        change = changed(row, before.state, reason, plan.ranges_of(conn, spec.name, txid))
+        planned = plan.ranges_of(conn, spec.name, txid)
+        sink_gaps.record_void(conn, row, Acceptance(who, reason), [r.partition for r in planned if len(r)])
+        change = changed(row, before.state, reason, planned)
         return advance_head(conn, spec, Move.VOID, [change], line, dry_run=dry_run)
 
     return finish(ledger, spec, decide, dry_run)
@@ -207,7 +208,7 @@ def _lose_unplanned(
     history.record(conn, row, who=who, move=str(State.OPEN), detail=said)
     row = move(conn, row, State.VOIDED, who=who, why=reason, reason=reason, claim_ended=True)
     record_losses(conn, row, line.source, missing, who, reason)
-    sink_gaps.record_loss(conn, row, Acceptance(who, reason), is_voided=True)
+    sink_gaps.record_loss(conn, row, Acceptance(who, reason), [r.partition for r in missing], is_voided=True)
     return [changed(row, None, reason, missing)]
 
 
@@ -241,7 +242,7 @@ def _open_source(conn: Connection, line: Line, offsets: TopicOffsets, reason: st
         newest = read_transaction(conn, line.pipeline, line.last_txid, lock=True)
         said = {"why": reason, "source": number, "opened": opened_lines(line.pipeline, opened)}
         history.record(conn, newest, who=who, move=str(Move.ACCEPT_LOSS), detail=said)
-        sink_gaps.record_loss(conn, newest, Acceptance(who, reason))
+        sink_gaps.record_loss(conn, newest, Acceptance(who, reason), [*cut, *(of_line(n, 0) for n in again)])
     return opened
 
 
@@ -270,12 +271,12 @@ def _lose_tombstones(
         term = {"tombstones_since": new.at, "tombstones_kept": new.kept}
         conn.execute(update(transactions).where(is_row(row)).values(**halts.LIFTED, **term))
         history.record(conn, row, who=who, move=str(Move.ACCEPT_LOSS), detail={"why": reason, "accepted": said})
-        sink_gaps.record_loss(conn, row, Acceptance(who, reason))
+        sink_gaps.record_loss(conn, row, Acceptance(who, reason), course.previous)
     if line.last_txid and not late:
         newest = read_transaction(conn, line.pipeline, line.last_txid, lock=True)
         detail = {"why": reason, "accepted": said}
         history.record(conn, newest, who=who, move=str(Move.ACCEPT_LOSS), detail=detail)
-        sink_gaps.record_loss(conn, newest, Acceptance(who, reason))
+        sink_gaps.record_loss(conn, newest, Acceptance(who, reason), course.previous)
     return said
 
 
@@ -303,7 +304,7 @@ def _leave_topics(
         newest = read_transaction(conn, line.pipeline, line.last_txid, lock=True)
         said = {"why": reason, "left": left_lines(line.pipeline, left)}
         history.record(conn, newest, who=who, move=str(Move.ACCEPT_LOSS), detail=said)
-        sink_gaps.record_loss(conn, newest, Acceptance(who, reason))
+        sink_gaps.record_loss(conn, newest, Acceptance(who, reason), ())
     return left
 
 
@@ -336,6 +337,7 @@ def _lose_of(
     to_read = slices.c.voted_at.is_(None) if row.state == State.OPEN else slices.c.slice >= 0
     parts = SliceRow.all(conn.execute(select(slices).where(*mine, to_read).order_by(slices.c.slice)))
     changes: list[Change] = []
+    partitions: set[int] = set()
     for part in parts:
         gone: list[OffsetRange] = []
         for r in plan.read_ranges(line.topics, part.ranges):
@@ -349,10 +351,11 @@ def _lose_of(
             gone += plan.outside(r, first, last)
         if not gone:
             continue
+        partitions |= {r.partition for r in gone}
         changes.append(remove_ranges(conn, row, source, part, gone, who, reason))
     if changes:
         conn.execute(update(transactions).where(is_row(row)).values(**halts.LIFTED))
         lost = [line for change in changes for line in losses_of(spec.name, change)]
         history.record(conn, row, who=who, move=str(Move.ACCEPT_LOSS), detail={"why": reason, "lost": lost})
-        sink_gaps.record_loss(conn, row, Acceptance(who, reason))
+        sink_gaps.record_loss(conn, row, Acceptance(who, reason), partitions)
     return changes

@@ -17,6 +17,7 @@ from ratchet.ledger.destination_gaps import txids_of
 from ratchet.ledger.gaps import Acceptance, Gap, GapCause
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import pipelines
+from ratchet.ledger.topics import number_of
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.protocol.offsets.topics import first_txids
 from ratchet.sinks.keyed import Keyed
@@ -31,6 +32,8 @@ _FILLED_FROM = "filled_from"
 """The first transaction that a keyed sink has gained before the end of a gap, since that gap was accepted."""
 _VOIDED = "voided"
 """Marks an accepted loss whose transaction has no other records."""
+_TOPICS = "topics"
+"""The numbers of the topics whose records were voided or lost. Earlier releases did not store them."""
 
 
 def current(conn: Connection, spec: Pipeline, line: Line) -> list[Gap]:
@@ -67,6 +70,11 @@ def received(conn: Connection, line: Line, sink: str, first: int) -> Txids:
 def is_added(gap: Gap) -> bool:
     """Return whether a sink has the gap because the spec did not declare it at the time."""
     return gap.cause is GapCause.ADDED and gap.destination is None
+
+
+def skips_records(gap: Gap, topic: int) -> bool:
+    """Return whether every sink may lack records of a topic, because they were voided or lost."""
+    return gap.cause in (GapCause.VOIDED, GapCause.ACCEPTED_LOSS) and topic in gap.detail.get(_TOPICS, [topic])
 
 
 def is_wrong(gap: Gap) -> bool:
@@ -162,15 +170,23 @@ def record_missed(conn: Connection, spec: Pipeline, line: Line, row: Transaction
         conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(sinks={**sinks, **removed}))
 
 
-def record_void(conn: Connection, row: Transaction, accepted: Acceptance) -> None:
-    gaps.save(conn, Gap(row.pipeline, GapCause.VOIDED, Txids.of([row.txid]), accepted=accepted))
+def record_void(conn: Connection, row: Transaction, accepted: Acceptance, partitions: Iterable[int]) -> None:
+    detail = {_TOPICS: sorted(set(map(number_of, partitions)))}
+    gaps.save(conn, Gap(row.pipeline, GapCause.VOIDED, Txids.of([row.txid]), detail=detail, accepted=accepted))
 
 
-def record_loss(conn: Connection, row: Transaction, accepted: Acceptance, *, is_voided: bool = False) -> None:
-    """Record that records of a transaction, or those that followed it, were accepted as lost."""
+def record_loss(
+    conn: Connection, row: Transaction, accepted: Acceptance, partitions: Iterable[int], *, is_voided: bool = False
+) -> None:
+    """Record that records of a transaction, or those that followed it, were accepted as lost in some partitions."""
     txids, cause = Txids.of([row.txid]), GapCause.ACCEPTED_LOSS
-    if not any(gap.cause is cause and gap.txids == txids for gap in gaps.of_sinks(conn, row.pipeline)):
-        gaps.save(conn, Gap(row.pipeline, cause, txids, detail={_VOIDED: True} if is_voided else {}, accepted=accepted))
+    new = Gap(
+        row.pipeline, cause, txids, detail={_TOPICS: []} | ({_VOIDED: True} if is_voided else {}), accepted=accepted
+    )
+    gap = next((each for each in gaps.of_sinks(conn, row.pipeline) if (each.cause, each.txids) == (cause, txids)), new)
+    if _TOPICS in gap.detail:
+        topics = sorted({*gap.detail[_TOPICS], *map(number_of, partitions)})
+        gaps.save(conn, replace(gap, detail={**gap.detail, _TOPICS: topics}))
 
 
 def forget(conn: Connection, line: Line, sink: str) -> None:

@@ -42,7 +42,8 @@ def test_verify_fails_for_a_certain_difference(table, ratchet):
     table.box.commit(table.snapshot({1: 1, 2: 2}))
     assert "ok    source changes: 1 checked" in ratchet("verify")
     table.box.commit(table.snapshot({1: 1}))
-    assert "MAY DIFFER FROM SOURCE" in ratchet("verify").partition("Not checked:")[2]
+    checks, _, unchecked = ratchet("verify").partition("Not checked:")
+    assert "skip  source changes: 0 checked" in checks and "MAY DIFFER FROM SOURCE" in unchecked
     table.box.commit([table.event("t")])
     check = json.loads(ratchet("verify", "--json", status=3))[-1]
     certain, possible = differences = [*check["faults"], *check["unchecked"]]
@@ -50,6 +51,14 @@ def test_verify_fails_for_a_certain_difference(table, ratchet):
     assert re.match("MAY DIFFER FROM SOURCE: sink things.*missed deletions", possible)
     output, status = ratchet("verify", "--since", "2", status=3), ratchet("status")
     assert "FAULT source changes" in output and all(each in output and each in status for each in differences)
+
+
+def test_verify_fails_for_an_accepted_change_until_a_snapshot(table, ratchet):
+    table.box.commit([table.event("c", 1, 2**40), table.event("c", 2, 2)])
+    checks = ratchet("verify", status=3).partition("Not checked:")[0]
+    assert re.search("FAULT source changes.*\n +MAY DIFFER FROM SOURCE: .*dead letters", checks)
+    table.box.commit(table.snapshot({1: 1, 2: 2}))
+    assert "ok    source changes: 1 checked" in ratchet("verify")
 
 
 def test_status_names_the_release_that_ends_a_reload(table, ratchet):

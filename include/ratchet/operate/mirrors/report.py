@@ -12,6 +12,7 @@ from psycopg.errors import InsufficientPrivilege, QueryCanceled
 from sqlalchemy import Connection, func, select
 from sqlalchemy.exc import OperationalError, ProgrammingError
 
+from ratchet.ledger import gaps
 from ratchet.ledger.rows import Line
 from ratchet.ledger.topics import number_of
 from ratchet.ledger.transactions import read_line
@@ -20,6 +21,7 @@ from ratchet.operate.mirrors.columns import column_differences
 from ratchet.operate.mirrors.difference import DifferenceCause, SourceDifference
 from ratchet.operate.mirrors.mirror import Mirror
 from ratchet.operate.mirrors.rejected import rejected_events
+from ratchet.operate.mirrors.unread import unread_events
 from ratchet.protocol import mirrors
 from ratchet.protocol.failures import first_line
 from ratchet.protocol.mirror_state import TRAILING_OFFSETS, by_topic
@@ -46,6 +48,7 @@ def source_differences(
         return ()
     deadline = None if seconds is None else time.monotonic() + seconds
     reloaded, stored = route_rules.own_starts(conn, spec), mirrors.read(conn, spec.name)
+    recorded = gaps.of_sinks(conn, spec.name)
     replaced: Sightings = {}
     for name in stored.keys() - {sink.name for sink in spec.sinks}:
         add(replaced, stored[name].signs)
@@ -68,6 +71,7 @@ def source_differences(
             rows.unavailable_values(mirror),
             rows.unresolved_values(mirror, line.head),
             rows.missed_deletions(mirror, is_read),
+            unread_events(mirror, recorded, reloaded.get(mirror.sink.name), is_read),
         )
         rejected = rejected_events(mirror, reloaded.get(mirror.sink.name), line.source, is_read)
         results += _within(deadline, mirror, _unless_explained(checks, rejected))

@@ -28,7 +28,9 @@ def truncations(mirror: Mirror) -> Iterator[SourceDifference]:
             is_certain = len(mirror.events) == 1 and not mirror.is_shared
             verb = "still has" if is_certain else "may still have"
             problem = f"the source was truncated in transaction {txid}, and the table {verb} {rows} from before"
-            yield mirror.difference(DifferenceCause.TRUNCATED, problem, *mirror.reload, is_certain=is_certain)
+            yield mirror.difference(
+                DifferenceCause.TRUNCATED, problem, *mirror.reload, is_certain=is_certain, has_skipped_changes=True
+            )
 
 
 def missed_deletions(mirror: Mirror, is_read: IsRead) -> Iterator[SourceDifference]:
@@ -72,6 +74,7 @@ def unavailable_values(mirror: Mirror) -> Iterator[SourceDifference]:
                 _SEND_VALUES,
                 SNAPSHOT,
                 is_certain=is_last,
+                has_skipped_changes=mirror.has_accepted_loss(min(spans.values()).first.txid, _last_txid(spans)),
             )
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.transactions import read_line
 from ratchet.operate.mirrors.difference import DifferenceCause
 from ratchet.operate.mirrors.report import source_differences
-from ratchet.protocol import mirrors
+from ratchet.protocol import mirrors, sink_gaps
 from ratchet.protocol.revisions.eligibility import Offsets
 from ratchet.sinks.port import Check
 from ratchet.spec.pipeline import Pipeline
@@ -14,17 +15,24 @@ SOURCES = "source changes"
 
 
 def verify_sources(ledger: Ledger, spec: Pipeline, offsets: Offsets) -> list[Check]:
-    """Report certain differences and failed comparisons as faults, and possible differences as unchecked."""
+    """Report certain differences, skipped changes and failed comparisons as faults.
+
+    A table whose events merely allow a difference is listed as unchecked, and is not counted.
+    """
     sinks = {sink.name for _, sink in mirrors.mirrors_of(spec)}
     if not sinks:
         return []
     with ledger.snapshot() as conn:
         differences = source_differences(conn, spec, offsets, None)
         with_events = mirrors.read(conn, spec.name, sinks).keys()
+        line = read_line(conn, spec.name)
+        # The check of gaps lists these.
+        incomplete = set(sink_gaps.missing_txids(conn, spec, line) if line else ())
     skipped = [each for each in differences if each.cause is DifferenceCause.NOT_CHECKED]
-    faults = [each for each in differences if each.is_certain or each in skipped]
+    faults = [each for each in differences if each.is_certain or each.has_skipped_changes or each in skipped]
     unchecked = (
         *(str(each) for each in differences if each not in faults),
         *(f"{name}: source changes, because no event has been examined yet" for name in sorted(sinks - with_events)),
     )
-    return [Check(SOURCES, len(with_events - {each.sink for each in skipped}), tuple(map(str, faults)), unchecked)]
+    undecided = {each.sink for each in differences if each in skipped or each not in faults}
+    return [Check(SOURCES, len(with_events - undecided - incomplete), tuple(map(str, faults)), unchecked)]
