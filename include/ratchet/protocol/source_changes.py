@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from sqlalchemy import Connection, Table, select
@@ -15,7 +16,7 @@ from ratchet.protocol import mirrors, rejected_changes, sink_gaps
 from ratchet.protocol.fold import Failed
 from ratchet.protocol.mirror_state import TRAILING_OFFSETS, MirrorState, by_topic
 from ratchet.protocol.offsets import generations, partition_counts, route_rules
-from ratchet.sinks.change_table import ChangeTable
+from ratchet.sinks.change_table import ChangeTable, Unresolved
 from ratchet.sinks.port import Delta, Sink, Taken, Touched
 from ratchet.sinks.revisions.impact import saved
 from ratchet.sinks.upsert import Upsert
@@ -27,6 +28,10 @@ _TRUNCATION, _COMPARED = Sign(Kind.TRUNCATION), Sign(Kind.COMPARED_SNAPSHOT)
 _TRUNCATES = "is a truncation of the source table"
 _LACKS_VALUE = "lacks the unchanged large value"
 _SNAPSHOT = "the snapshot that begins with"
+_REPLAY_REFUSAL = (
+    "after this replay, {}. Load a snapshot of the source table first, or pass --accept-loss to leave out such rows "
+    "until a replay or a snapshot restores them"
+)
 
 
 class SourceChanges:
@@ -109,35 +114,16 @@ class SourceChanges:
         records = sink.unresolved(conn, self._revised[sink.name] if row.revision else sink.marked_keys([head]), head)
         if not records:
             return
-        # An erasure's other replays will remove their records too.
-        excused = Txids.of(sink.accepted_txids(conn)) | record_erasures.unreplayed(conn, self._spec.name)
-        record = next((each for each in records if each.txid not in excused), None)
-        if record and not (row.may_lose_values or self._awaits_history(sink)):
-            problem = (
-                f"{self._record(record.partition, record.offset)} {_LACKS_VALUE} of column {record.column}, and sink "
-                f"{sink.name!r} has no previous row to take it from"
-            )
+        history = self._histories.get(sink.name)
+        if not row.may_lose_values and (problem := _lacks_value(conn, self._spec, self._line, sink, records, history)):
             if row.revision:
-                raise Failed from NotRevisable(
-                    f"{self._spec.name}: after this replay, {problem}. Load a snapshot of the source table first, or "
-                    "pass --accept-loss to leave out such rows until a replay or a snapshot restores them"
-                )
+                raise Failed from NotRevisable(f"{self._spec.name}: {_REPLAY_REFUSAL.format(problem)}")
             self._refuse(
                 _LACKS_VALUE,
                 f"{problem}. Set the source table's REPLICA IDENTITY to FULL, so that later updates have all values",
                 "to continue without such rows, and then snapshot the source table",
             )
         sink.accept_unresolved(conn, [each.txid for each in records])
-
-    def _awaits_history(self, sink: Sink) -> bool:
-        """Return whether the sink is known to be incomplete, until replays fill it or a reload's snapshot arrives."""
-        if sink.name in sink_gaps.missing_txids(self._conn, self._spec, self._line):
-            return True
-        kinds = (
-            {sign.kind for sign in self._histories[sink.name].signs} if sink.name in self._histories else set[Kind]()
-        )
-        has_snapshot = not kinds.isdisjoint((Kind.SNAPSHOT_END, Kind.UNBOUNDED_SNAPSHOT))
-        return not has_snapshot and sink.name in route_rules.own_starts(self._conn, self._spec)
 
     def _check_snapshots(self, sink: Upsert) -> None:
         """Search once for the rows that a snapshot has omitted. They may have been deleted, or only filtered."""
@@ -175,3 +161,36 @@ class SourceChanges:
         raise Failed from UnappliedChange(
             f"{problem}. Run `ratchet accept-loss {name} --reason …` {purpose} as `ratchet status {name}` describes"
         )
+
+
+def replay_refusal(
+    conn: Connection, spec: Pipeline, line: Line, sink: ChangeTable, records: Sequence[Unresolved]
+) -> str | None:
+    """Return the reason for which a commit would refuse a replay that leaves these records without a value."""
+    problem = _lacks_value(conn, spec, line, sink, records, mirrors.read(conn, spec.name, [sink.name]).get(sink.name))
+    return problem and _REPLAY_REFUSAL.format(problem)
+
+
+def _lacks_value(
+    conn: Connection,
+    spec: Pipeline,
+    line: Line,
+    sink: ChangeTable,
+    records: Sequence[Unresolved],
+    history: mirrors.History | None,
+) -> str | None:
+    """Describe the first of these records that nothing excuses."""
+    # An erasure's other replays will remove their records too.
+    excused = Txids.of(sink.accepted_txids(conn)) | record_erasures.unreplayed(conn, spec.name)
+    record = next((each for each in records if each.txid not in excused), None)
+    # The sink is known to be incomplete until replays fill it, or a reload's snapshot arrives.
+    if record is None or sink.name in sink_gaps.missing_txids(conn, spec, line):
+        return None
+    ends = Kind.SNAPSHOT_END, Kind.UNBOUNDED_SNAPSHOT
+    has_snapshot = history is not None and any(sign.kind in ends for sign in history.signs)
+    if not has_snapshot and sink.name in route_rules.own_starts(conn, spec):
+        return None
+    return (
+        f"record {line.topics.said(record.partition)} offset {record.offset} {_LACKS_VALUE} of column {record.column}, "
+        f"and sink {sink.name!r} has no previous row to take it from"
+    )

@@ -112,11 +112,21 @@ class ChangeTable(Upsert, frozen=True):
         return self._settled(reduced, self._in(self.delta))
 
     def state_of(self, conn: Connection, versions: FromClause) -> Query:
-        saved = temporary(conn, self._named("versions"), versions.c)
+        filled = self._last_filled(conn, versions, "versions")
+        return super().living(select(filled).where(~self._is_marked(filled)).subquery())
+
+    def unresolved_in(self, conn: Connection, versions: FromClause) -> list[Unresolved]:
+        """Like `unresolved`, for all versions of some keys that a preview has computed."""
+        if conn.scalar(select(_FIRST).where(self._is_marked(versions)).select_from(versions).limit(1)) is None:
+            return []
+        return self._first_marked(conn, last := self._last_filled(conn, versions, "marked"), last)
+
+    def _last_filled(self, conn: Connection, versions: FromClause, purpose: str) -> FromClause:
+        saved = temporary(conn, self._named(purpose), versions.c)
         conn.execute(sa.insert(saved).from_select(saved.c.keys(), select(versions)))
-        sa.Index(self._named("versions_keys"), *saved.to_metadata(sa.MetaData()).c[*self.key_names]).create(conn)
+        sa.Index(self._named(f"{purpose}_keys"), *saved.to_metadata(sa.MetaData()).c[*self.key_names]).create(conn)
         count_rows(conn, saved)
-        return super().living(self._settled(self.reduced(saved, self._names).subquery(), self._in(saved)))
+        return self._filled(self.reduced(saved, self._names).subquery(), self._in(saved))
 
     def kept_in_base(self, reduced: FromClause) -> Query:
         """A row that lacks a value stays, so that it is still reported."""
@@ -191,14 +201,15 @@ class ChangeTable(Upsert, frozen=True):
         stored = select(_FIRST).where(self._is_same_key(self.target, keys)).limit(1).scalar_subquery()
         absent = select(keys).where(stored.is_(None)).subquery()
         last = self._last(self._is_same_key(self.delta, absent), txid_of_key(self.delta) <= head)
+        with by_index(conn):
+            return self._first_marked(conn, last, absent.join(last, sa.true()))
+
+    def _first_marked(self, conn: Connection, last: FromClause, rows: FromClause) -> list[Unresolved]:
         column = case(*((last.c[each.name] == _marker(each), each.name) for each in self._fillable))
         query = select(last.c["_txid"], last.c["_partition"], last.c["_offset"], column)
-        query = query.select_from(absent.join(last, sa.true())).where(
-            self._is_marked(last), self._is_after_truncation(last)
-        )
-        with by_index(conn):
-            rows = conn.execute(distinct_on(query, last.c["_txid"]).order_by(last.c["_txid"], last.c["_offset"]))
-            return [Unresolved(*row) for row in rows]
+        query = query.select_from(rows).where(self._is_marked(last), self._is_after_truncation(last))
+        query = distinct_on(query, last.c["_txid"]).order_by(last.c["_txid"], last.c["_offset"])
+        return [Unresolved(*row) for row in conn.execute(query)]
 
     def without_previous_value(self, conn: Connection, keys: FromClause) -> list[tuple[int, int, int]]:
         """Return the txid, partition and offset of these keys' rows whose values the deltas no longer give."""

@@ -126,3 +126,18 @@ def test_release_without_a_previous_row_is_refused(sandbox, reject):
     assert len(box.query("table ratchet.dead_letters")) == 1
     box.release(1, accept_loss=True)
     assert box.query("table orders") == [] and "rows are missing" in differences(box)[0] and box.verify() == []
+
+
+def test_preview_predicts_the_refusal_for_a_missing_value(sandbox):
+    box = sandbox(spec_of(), Baskets)
+    box.commit([change("c", 1, "paid", body="big")])
+    box.commit([change("u", 1)])
+    assert box.preview(1, 2).impact.failures == ()
+    box.deploy(spec_of("open_orders"))
+    (failure,) = box.preview(1).impact.failures
+    assert box.preview(1, accept_loss=True).impact.failures == ()
+    with pytest.raises(NotRevisable) as raised:
+        box.replay(1)
+    assert "no previous row" in failure and failure.removeprefix("a replay would fail: ") in str(raised.value)
+    box.replay(1, accept_loss=True)
+    assert box.preview(1).impact.failures == ()

@@ -13,6 +13,7 @@ from typing import IO
 from sqlalchemy import Connection, Table
 
 from ratchet.errors import SettingsError
+from ratchet.sinks.change_table import ChangeTable, Unresolved
 from ratchet.sinks.dates import DateColumn
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.lookup import all_sinks_of, date_column, sinks_of, totals_of
@@ -33,6 +34,8 @@ class Candidates:
         self._chunks: dict[tuple[str, int], list[tuple[int, int]]] = {}
         self._keyed: set[tuple[str, int]] = set()
         self._appended: dict[tuple[str, int], SinkImpact] = {}
+        self.unresolved: list[tuple[ChangeTable, list[Unresolved]]] = []
+        """The records that the measured replays would leave without their unchanged values."""
         self.date_columns: dict[str, DateColumn] = {}
         for sink in () if spec.private else all_sinks_of(spec):
             if (column := date_column(spec, sink)) and (column := replace(column, timezone=timezone)).is_supported(
@@ -85,6 +88,8 @@ class Candidates:
                 for txid in replaced:
                     comparison.copy(conn, table, sink, txid, self._read(sink, txid))
                 projection = Projection(conn, sink, table, replaced, head)
+                if isinstance(sink, ChangeTable) and (records := sink.unresolved_in(conn, projection.versions)):
+                    self.unresolved.append((sink, records))
                 yield sink.name, projection.changes()
                 for totals in totals_of(self._spec):
                     if totals.parent.name == sink.name:

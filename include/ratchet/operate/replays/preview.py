@@ -21,6 +21,7 @@ from ratchet.operate.replays.diff import DISTURBED, Difference, Reprocessor, Row
 from ratchet.operate.replays.impact import Impact
 from ratchet.protocol.failures import first_line
 from ratchet.protocol.kept.kept_horizon import merged_until
+from ratchet.protocol.source_changes import replay_refusal
 from ratchet.sinks.dates import DateColumn
 from ratchet.sinks.revisions.impact import SinkImpact
 from ratchet.spec.pipeline import Pipeline
@@ -104,7 +105,7 @@ def preview(
                 break
         # The replay skips the same transactions, unless another revision only disturbed the comparison.
         expected = {txid for txid in txids if txid not in skipped or skipped[txid].endswith(DISTURBED)}
-        impact = _combine(ledger, spec, candidates, results, expected, timezone)
+        impact = _combine(ledger, spec, candidates, results, expected, timezone, accept_loss or bool(omit))
     sinks = tuple(_marked(each, candidates.date_columns.get(each.sink), period) for each in impact.sinks)
     return Preview(replace(impact, sinks=sinks), tuple(results), tuple(skipped.items()))
 
@@ -116,6 +117,7 @@ def _combine(
     results: Sequence[Difference],
     expected: set[int],
     timezone: str,
+    may_lose_rows: bool,
 ) -> Impact:
     failures = [line for each in results if each.fails for line in lines_of(each)]
     try:
@@ -126,6 +128,9 @@ def _combine(
             compacted = merged_until(spec, line)
             compared = [each.txid for each in results if not each.fails and (each.repairs or each.txid > compacted)]
             sinks = candidates.measure(conn, compared, line.head, is_partial=expected != {*compared})
+            for sink, records in () if may_lose_rows else candidates.unresolved:
+                if reason := replay_refusal(conn, spec, line, sink, records):
+                    failures.append(f"a replay would fail: {reason}")
     except DataError as error:
         compared, sinks = list[int](), list[SinkImpact]()
         failures.append(f"a replay would fail when its rows are merged: {first_line(error, spec)}")

@@ -34,6 +34,8 @@ class Projection:
         remains = txid_of_key(deltas) <= head, ~among(txid_of_key(deltas), txids)
         parts = [in_deltas(deltas, keys, same, *remains).subquery() for same in matches_in(conn, deltas, keys)]
         merged = sa.union_all(*(select(*rows.c[*names, TXID.name]) for rows in (candidates, *parts))).subquery()
+        self.versions = merged
+        """All deltas of those keys after the replays."""
         after = sink.state_of(conn, merged).subquery()
         self._before = saved(conn, sink, "before", self._stored(sink, keys))
         self._after = saved(conn, sink, "after", select(*after.c[*self._before.c.keys()]))
