@@ -1,5 +1,7 @@
 """`ratchet migrate` refuses a sum that would omit the records which its row has already counted."""
 
+import random
+
 import pytest
 
 from ratchet import Accumulate, Json, Pipeline, Topic
@@ -49,3 +51,57 @@ def test_an_empty_sink_and_a_rename_are_accepted(box, migrate):
     assert migrate(shop(SUM)) is None
     box.commit([{"amount": 10}])
     assert migrate(shop(Accumulate("totals", count="rows", sum="amount int", renamed={"rows": "n"}))) is None
+
+
+AGGREGATES = {"sum": sum, "min": min, "max": max}
+
+
+def by_shop(aggregates):
+    sink = Accumulate("totals", key="shop int", count="n", **dict.fromkeys(aggregates, "amount int"))
+    return Pipeline(name="shop", source=Topic("t", value=Json("shop int, amount int")), sinks=[sink])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_added_aggregates_cover_what_was_loaded_since(box, migrate, seed):
+    generator, declared, transactions = random.Random(seed), [], {}
+    pending = generator.sample(sorted(AGGREGATES), 3)
+    assert migrate(by_shop(declared)) is None
+
+    def commit():
+        records = [{"shop": generator.randint(1, 3), "amount": generator.randint(-50, 50)} for _ in range(3)]
+        transactions[box.commit(records)] = records, {*declared}
+
+    def add():
+        if pending:
+            spec = by_shop([*declared, pending[-1]])
+            assert "--accept-partial" in migrate(spec)
+            check()
+            assert migrate(spec, "--accept-partial") is None
+            declared.append(pending.pop())
+
+    def replay(txid=None):
+        box.replay(txid := txid or generator.choice([*transactions]))
+        transactions[txid][1].update(declared)
+
+    def check():
+        loaded = [(record, covering) for records, covering in transactions.values() for record in records]
+        rows = box.query("table totals")
+        assert {row["shop"] for row in rows} == {record["shop"] for record, _ in loaded}
+        for row in rows:
+            own = [(record["amount"], covering) for record, covering in loaded if record["shop"] == row["shop"]]
+            assert row["n"] == len(own)
+            for name in declared:
+                amounts = [amount for amount, covering in own if name in covering]
+                assert row[f"amount_{name}"] == (AGGREGATES[name](amounts) if amounts else None)
+        faults = box.verify()
+        assert all("partial totals" in each for each in faults)
+        partial = {name for name in declared if any(name not in covering for _, covering in loaded)}
+        assert {name for name in AGGREGATES if f"amount_{name}" in str(faults)} == partial
+
+    for step in [commit, add, *generator.choices([commit, add, replay], [2, 1, 3], k=10)]:
+        step()
+        check()
+    for txid in generator.sample([*transactions], len(transactions)):
+        replay(txid)
+    check()
