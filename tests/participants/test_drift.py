@@ -147,7 +147,7 @@ def test_log_names_a_vanished_field_once_unless_it_is_ignored(sandbox, log, monk
     job, absent = box._job, (Absent("quantity", "quantity"), Absent("amount", "amount"))
     monkeypatch.setattr(box, "_job", lambda work: replace(job(work), absent=absent))
     box.commit([{"id": 1, "customer": "Zoë"}])
-    assert len(log) == 1 and "no message has a field amount" in log[0] and "OTHER_NAME or amount" in log[0]
+    assert len(log) == 1 and "no message has a field amount" in log[0] and "ignored_fields" in log[0]
 
 
 def test_document_needs_a_sink():

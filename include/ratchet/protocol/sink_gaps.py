@@ -180,9 +180,8 @@ def record_loss(
 ) -> None:
     """Record that records of a transaction, or those that followed it, were accepted as lost in some partitions."""
     txids, cause = Txids.of([row.txid]), GapCause.ACCEPTED_LOSS
-    new = Gap(
-        row.pipeline, cause, txids, detail={_TOPICS: []} | ({_VOIDED: True} if is_voided else {}), accepted=accepted
-    )
+    detail = {_TOPICS: list[int](), **({_VOIDED: True} if is_voided else {})}
+    new = Gap(row.pipeline, cause, txids, detail=detail, accepted=accepted)
     gap = next((each for each in gaps.of_sinks(conn, row.pipeline) if (each.cause, each.txids) == (cause, txids)), new)
     if _TOPICS in gap.detail:
         topics = sorted({*gap.detail[_TOPICS], *map(number_of, partitions)})

@@ -2,11 +2,11 @@
 
 import random
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 
-from ratchet import Accumulate, Debezium, Pipeline, Topic, Upsert
+from ratchet import Accumulate, Debezium, Pipeline, Route, Topic, Upsert
 from ratchet.errors import UnappliedChange
 from ratchet.operate import actions
 from ratchet.operate.replays import replay
@@ -170,3 +170,26 @@ def test_voided_changes_fail_verify_until_they_are_made_up_for(postgres, remedy)
             replay.ask(box._ledger, box.spec, *map(int, bounds), "a test", "me", voided=True)
         box.commit([Change("r", 1, 100).record] if remedy == "snapshot" else [])
         assert not operator.faults() and box.query("select amount_sum from total") == [{"amount_sum": 102}]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cause", ["voided", "accepted as lost"])
+def test_only_the_table_of_the_skipped_records_fails_verify(postgres, cause):
+    def route(name):
+        source = Topic(name, key=KEY, value=Debezium("amount smallint"))
+        return Route(source, sinks=[Upsert(name, key="id bigint", columns="amount smallint")])
+
+    with Sandbox(Pipeline(name="shop", routes=[route("orders"), route("refunds")]), postgres.ledger_url) as box:
+        box.commit([replace(Change("c", 1, 1).record, topic=name) for name in ("orders", "refunds")])
+        with pytest.raises(UnappliedChange):
+            box.commit([replace(Change("u", 1, 10**9).record, topic="refunds")])
+        if cause == "voided":
+            actions.void(box._ledger, box.spec, 2, "a test", "me")
+        else:
+            # With other code, the loss to accept is not that of the rejected change.
+            box.deploy(box.spec.model_copy(update={"routes": [route("orders"), route("refunds"), route("other")]}))
+            expired = replace(box._topic(), beginning=box._topic().stable)
+            actions.accept_loss(box._ledger, box.spec, lambda *_: expired, "a test", "me")
+        (check,) = verify_sources(box._ledger, box.spec, box._topic)
+    (fault,) = check.faults
+    assert "sink refunds" in fault and f"change events were {cause}" in fault
