@@ -211,6 +211,12 @@ class UnsortableOrder(BadRow):
     code = "RAT-511"
 
 
+class BatchDependent(TransformError):
+    """The transform's result for a record depends on the batch or the attempt; use the alternative in the message."""
+
+    code = "RAT-512"
+
+
 class EngineLost(RatchetError):
     """Spark, one of its workers or the connection to it went away; nothing was voted, the slice is tried again."""
 

@@ -181,7 +181,7 @@ def test_tombstones_delete(rig):
 
 
 def without_deletions(df):
-    return {SINK: df.select("k", "a", "_partition", "_offset")}
+    return {SINK: df.groupBy("k", "a", "_partition", "_offset").count()}
 
 
 @pytest.mark.all

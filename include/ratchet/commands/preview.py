@@ -83,7 +83,7 @@ def preview(
         if url and work.ranges:
             session = stack.enter_context(session_for(spec, url, connections.kafka, preview=True))
         result = run(spec, work, connections, session)
-    result = replace(result, warnings=(*pipeline_warnings(spec), *result.warnings))
+    result = replace(result, warnings=tuple(pipeline_warnings(spec)))
     if as_json:
         print_json({**asdict(result), "sinks": {name: [*map(_plain, rows)] for name, rows in result.sinks.items()}})
     else:

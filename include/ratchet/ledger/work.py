@@ -228,7 +228,6 @@ class Vote:
     field_history: Mapping[str, object] | None = None
     """What its records add to the history of their fields, in the stored form."""
     warnings: tuple[str, ...] = ()
-    """The operations of a DataFrame transform whose results depend on the batch or the attempt."""
 
 
 Relation = tuple[str, str]

@@ -61,6 +61,12 @@ class _Runs:
     first: Numbers
     until: Numbers
 
+    @property
+    def repeated(self) -> int | None:
+        """An offset that occurs twice with the same `n`."""
+        repeats = np.flatnonzero((self.n[1:] == self.n[:-1]) & (self.first[1:] < self.until[:-1]))
+        return int(self.first[repeats[0] + 1]) if len(repeats) else None
+
     def containing(self, offsets: Numbers) -> tuple[Numbers, Numbers]:
         """Return the slice of the sorted offsets that lies in each run, as its start and end."""
         return np.searchsorted(offsets, self.first), np.searchsorted(offsets, self.until)
@@ -75,10 +81,14 @@ def position_fault(conn: Connection, rows: Rows, ranges: Iterable[OffsetRange]) 
     for each in runs:
         if foreign := delta.range_fault(ranges, each.partition, int(each.first.min()), int(each.until.max()) - 1):
             return foreign
-        repeats = np.flatnonzero((each.n[1:] == each.n[:-1]) & (each.first[1:] < each.until[:-1]))
-        if len(repeats):
-            return f"rows of partition {each.partition}, offset {each.first[repeats[0] + 1]} have {delta.DUPLICATE}"
+        if (offset := each.repeated) is not None:
+            return f"rows of partition {each.partition}, offset {offset} have {delta.DUPLICATE}"
     return None
+
+
+def first_repeat(logs: Iterable[bytes]) -> tuple[int, int] | None:
+    """Return the partition and offset of a position that the logs have twice, if there is one."""
+    return next(((each.partition, each.repeated) for each in _decoded(logs) if each.repeated is not None), None)
 
 
 def overlap(conn: Connection, rows: Rows, dead_offsets: Callable[[int], Numbers]) -> str | None:
@@ -104,9 +114,13 @@ def release_fault(conn: Connection, sink: Sink, rows: Rows, taken: Iterable[Colu
 
 
 def _runs(conn: Connection, rows: Rows) -> Iterator[_Runs]:
+    return _decoded(writers.positions(conn, rows.writers))
+
+
+def _decoded(logs: Iterable[bytes]) -> Iterator[_Runs]:
     import pyarrow.parquet as pq
 
-    stored = [pq.ParquetFile(pa.BufferReader(each)).read() for each in writers.positions(conn, rows.writers)]
+    stored = [pq.ParquetFile(pa.BufferReader(each)).read() for each in logs]
     if not stored:
         return
     partition, n, first, length = (column.to_numpy() for column in pa.concat_tables(stored).columns)

@@ -41,8 +41,7 @@ class Preview:
     sinks: Mapping[str, tuple[Mapping[str, Any], ...]]
     """{sink: rows}, in the order of the records."""
     warnings: tuple[str, ...] = ()
-    """The operations of a DataFrame transform whose results depend on the batch or the attempt. The command adds the
-    warnings of `ratchet validate`."""
+    """The command adds those of `ratchet validate`."""
 
 
 def preview(spec: Pipeline, work: SliceWork, servers: Servers, spark: SparkSession | None) -> Preview:
@@ -53,13 +52,13 @@ def preview(spec: Pipeline, work: SliceWork, servers: Servers, spark: SparkSessi
     if not any(map(len, work.ranges)):
         return Preview(spec.name, (), "nothing to read", {sink.name: () for sink in sinks_of(spec)})
     if spark is None:
-        tables, warnings, engine = _run_locally(spec, work, servers), (), "this process"
+        tables, engine = _run_locally(spec, work, servers), "this process"
     else:
-        (tables, warnings), engine = slices.given(spark, spec, work, servers, MAX_CHECKED_ROWS), "Spark"
+        tables, engine = slices.given(spark, spec, work, servers, MAX_CHECKED_ROWS), "Spark"
     with kept_out(spec.private):
         check_outputs(spec, tables, work.ranges)
     sinks = {sink.name: _rows(tables.get(sink.name), private=spec.private) for sink in sinks_of(spec)}
-    return Preview(spec.name, tuple(r.told for r in work.ranges), engine, sinks, warnings)
+    return Preview(spec.name, tuple(r.told for r in work.ranges), engine, sinks)
 
 
 def _run_locally(spec: Pipeline, work: SliceWork, servers: Servers) -> dict[str, pa.Table]:

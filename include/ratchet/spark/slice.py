@@ -37,6 +37,7 @@ from ratchet.spark.cores import cores_of
 from ratchet.spark.earlier_fields import with_history
 from ratchet.spark.execution import frame_lane, worker_lane
 from ratchet.spark.execution.decode import decode, valid_rows
+from ratchet.spark.execution.frame_trial import FrameTrial
 from ratchet.spark.execution.intake import Intake, parts_of, spark_source_reason
 from ratchet.spark.execution.record_path import RecordPath
 from ratchet.spark.execution.screening import screened
@@ -46,8 +47,6 @@ from ratchet.spark.execution.vote import vote_of
 from ratchet.spark.failure import explained
 from ratchet.spark.losses import report
 from ratchet.spark.losses.preview import tally_of
-from ratchet.spark.plan_dates import check_dates
-from ratchet.spark.query_plan import QueryPlan
 from ratchet.spark.reader import read
 from ratchet.spark.result import rows_of
 from ratchet.spark.servers import Servers
@@ -92,7 +91,7 @@ def run_slice(
     LedgerUnreachable, and Refused with the transform's own reason; then nothing is voted.
     """
     ledger_url, work = iam.renewed(ledger_url), replace(work, ledger_url=iam.renewed(work.ledger_url))
-    clock, warnings = _Clock(), ()
+    clock = _Clock()
     with _kafka([work], servers, clients) as client:
         # Step 1
         # Step 4 decides. This look only saves a futile job, which for a small replay costs little more than the look.
@@ -112,7 +111,7 @@ def run_slice(
             if _is_to_be_read(work):
                 stagings = _stagings(spec, ledger_url, servers)
                 into = Into.of(spec, ledger_url, work, stagings)
-                votes, tally, warnings = _run(spark, spec, work, into, servers, clock)
+                votes, tally = _run(spark, spec, work, into, servers, clock)
             is_measured = spec.adapts_sizes and sum(map(len, work.ranges)) >= MEASURE_FROM
             cores = cores_of(spark) if is_measured else None
         with clock.step("check"):
@@ -130,7 +129,6 @@ def run_slice(
         seconds=clock.seconds,
         kept_tombstones=kept_tombstones,
         cores=cores,
-        warnings=(*tally.warnings, *warnings),
     )
 
 
@@ -182,18 +180,14 @@ def encode(
                 take(sink, encoded(rows, sink, ranges, spec.private))
 
 
-def given(
-    spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers, most: int
-) -> tuple[dict[str, pa.Table], tuple[str, ...]]:
-    """{sink: the first `most` rows that it is given of a slice}, and the plan's warnings. Nothing is written."""
-    with _again(spark, spec, [work], servers) as found:
+def given(spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers, most: int) -> dict[str, pa.Table]:
+    """{sink: the first `most` rows that it is given of a slice}. Nothing is written."""
+    with _again(spark, spec, [work], servers, probes=True) as found:
         tables: dict[str, pa.Table] = {}
         for name, rows in found.items():
             with sql_errors(spec, name):
                 tables[name] = rows.orderBy(*_PLACE).limit(most).toArrow()
-        plan = QueryPlan.of(found.values()) if kind_of(spec) is Kind.FRAMES else QueryPlan("", "")
-        check_dates(spec, plan.analyzed)
-    return tables, plan.warnings
+    return tables
 
 
 def _ranges(works: Sequence[SliceWork]) -> tuple[OffsetRange, ...]:
@@ -202,7 +196,7 @@ def _ranges(works: Sequence[SliceWork]) -> tuple[OffsetRange, ...]:
 
 @contextmanager
 def _again(
-    spark: SparkSession, spec: Pipeline, works: Sequence[SliceWork], servers: Servers
+    spark: SparkSession, spec: Pipeline, works: Sequence[SliceWork], servers: Servers, probes: bool = False
 ) -> Iterator[dict[str, DataFrame]]:
     """{sink: what the slices of a transaction give it}, where they give anything; the topic is the planned one."""
     found: dict[str, list[DataFrame]] = {sink.name: [] for sink in sinks_of(spec)}
@@ -219,7 +213,7 @@ def _again(
         ):
             for work in filter(_is_to_be_read, works):
                 _check_losses(spark, spec, work, servers)
-                for name, rows in _given(spark, spec, replace(work, baseline=None), servers).items():
+                for name, rows in _given(spark, spec, replace(work, baseline=None), servers, probes=probes).items():
                     found[name].append(rows)
             yield {name: reduce(DataFrame.unionByName, rows) for name, rows in found.items() if rows}
         check()
@@ -276,7 +270,7 @@ def _stagings(spec: Pipeline, ledger_url: str, servers: Servers) -> dict[str, St
 
 def _run(
     spark: SparkSession, spec: Pipeline, work: SliceWork, into: Into, servers: Servers, clock: _Clock
-) -> tuple[dict[str, SinkVote], Tally, tuple[str, ...]]:
+) -> tuple[dict[str, SinkVote], Tally]:
     """The slice through the lane of its transform."""
     intake, given = _intake(spark, spec, work, servers, into.ledger_url)
     path = RecordPath.of(spec, intake, work)
@@ -284,11 +278,11 @@ def _run(
         return frame_lane.run(given, spec, intake, work, into, path.screen, clock.step)
     with clock.step("work"):
         task = worker_lane.WriteTask(path, spec.job_hash, into)
-        return *worker_lane.run(given, task), ()
+        return worker_lane.run(given, task)
 
 
 def _given(
-    spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers, ledger_url: str = ""
+    spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers, ledger_url: str = "", probes: bool = False
 ) -> dict[str, DataFrame]:
     """What each sink is given of a slice, dead letters among them."""
     ledger_url, work = iam.renewed(ledger_url), replace(work, ledger_url=iam.renewed(work.ledger_url))
@@ -299,7 +293,10 @@ def _given(
             sink.name: worker_lane.rows_of(given, worker_lane.SinkRowsTask(path, sink.name)) for sink in sinks_of(spec)
         }
     decoded = decode(given, intake, spec)
-    result = frame_lane.apply_transform(spec, work.txn_time, valid_rows(decoded))
+    outputs = frame_lane.apply_transform(spec, work.txn_time, valid_rows(decoded))
+    if probes and kind_of(spec) is Kind.FRAMES:
+        FrameTrial(spec, work.txn_time, valid_rows(decoded), outputs.is_opaque).run()
+    result = outputs.frames
     rows = {sink.name: rows_of(spec, sink, result[sink.name]) for sink in sinks_of(spec)[:-1]}
     rows[DEAD_LETTERS] = frame_lane.dead_letter_rows(spec, decoded, result)
     return screened(spec, path.screen, given, intake, rows)

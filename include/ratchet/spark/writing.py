@@ -21,6 +21,7 @@ from ratchet.sinks.types import ALL
 from ratchet.sinks.writer import Into, Writer, Written, check_own
 from ratchet.source.coalescing import coalesce
 from ratchet.spark.execution.numbering import Numbering
+from ratchet.spark.execution.repeats import Positions, check_reports
 from ratchet.spark.tasks import collect
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
@@ -48,6 +49,7 @@ class Writing:
     into: Into
     screen: Screen | None = None
     numbers_rows: bool = False
+    reports_positions: bool = False
 
     @property
     def private(self) -> bool:
@@ -59,19 +61,23 @@ class Writing:
         task = TaskContext.get()
         assert task is not None
         tag, findings = Tag(task.partitionId(), task.taskAttemptId()), []
+        positions = Positions() if self.reports_positions else None
         inspected = self._inspected(batches)
         try:
             with Writer(self.into, tag, (self.sink,)) as writer:
                 for rows, findings in inspected:
                     if findings:
                         raise CheckFailed(self.sink.name, findings)
+                    if positions:
+                        positions.add(rows)
                     writer.write(self.sink, rows, normalized=self.screen is not None)
                 done = writer.finish()[self.sink.name]
         except CheckFailed:
             # The writer has rolled back. The next pass needs the remaining findings too.
             done, findings = Written(), [*{*findings, *(each for _, more in inspected for each in more)}]
         if done.rows or findings:
-            yield pa.record_batch({"report": [json.dumps([self.sink.name, astuple(done), findings])]})
+            report = [self.sink.name, astuple(done), positions and positions.finish(), findings]
+            yield pa.record_batch({"report": [json.dumps(report)]})
 
     def _inspected(self, batches: Iterator[pa.RecordBatch]) -> Iterator[tuple[pa.Table, list[Finding]]]:
         batches = coalesce(batches)
@@ -88,10 +94,12 @@ def write(outputs: Sequence[tuple[DataFrame, Writing]]) -> dict[str, list[Writte
     """
     job = reduce(lambda a, b: a.union(b), (rows.mapInArrow(checked(task), _REPORT) for rows, task in outputs))
     reports = [json.loads(row["report"]) for row in collect(job)]
-    if failed := [name for name, _, findings in reports if findings]:
+    if failed := [name for name, *_, findings in reports if findings]:
         raise CheckFailed(failed[0], [Finding(*each) for *_, findings in reports for each in findings])
     names = [task.sink.name for _, task in outputs]
-    return {name: [Written(*written) for sink, written, _ in reports if sink == name] for name in names}
+    for name in names:
+        check_reports(name, [positions for sink, _, positions, _ in reports if sink == name and positions])
+    return {name: [Written(*written) for sink, written, *_ in reports if sink == name] for name in names}
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,7 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.types import POSITION
 from ratchet.spec.pipeline import Pipeline
 from ratchet.testing.records import TIME, shown
-from ratchet.testing.run import Result, Row, run
+from ratchet.testing.run import Result, Row, run, run_records
 from ratchet.values.endpoint import Endpoint
 
 if TYPE_CHECKING:
@@ -37,12 +37,14 @@ def check(
     3. It is deterministic: a second time it gives the same.
     4. It works record by record: what it gives for a record is the same beside all others, beside half of them, and
        alone.
+    5. It passes the probe of a run, which also finds `date.today()`.
 
-    It runs the transform once for each record and five times more; over DataFrames that is about 0.2 s each.
+    It runs the transform once for each record and about ten times more; over DataFrames that is about 0.2 s each.
     """
 
     def result_of(numbers: Iterable[int]) -> Result:
-        return run(spec, [given[n] for n in numbers], txn_time=txn_time, spark=spark, endpoints=endpoints)
+        # The steps below name the record and its rows, which the probe of a run cannot.
+        return run_records(spec, [given[n] for n in numbers], txn_time, spark, endpoints, probes=False)
 
     everyone = range(len(given))
     # Step 1
@@ -69,7 +71,11 @@ def check(
             raise AssertionError(f"{who}: the transform succeeds with all records, but fails {how}: {error}") from error
         mine = {n: [r for r in rows if r["_offset"] in set(numbers)] for n, rows in whole.given.items()}
         _check_same(given, mine, part, "with all records", how)
-    return whole
+    # Step 5
+    try:
+        return run(spec, given, txn_time=txn_time, spark=spark, endpoints=endpoints)
+    except RatchetError as error:
+        raise AssertionError(str(error)) from error
 
 
 def _culprit(given: Sequence[object], result_of: Callable[[Iterable[int]], Result]) -> str:

@@ -14,11 +14,10 @@ from ratchet.sinks.lookup import sink_of
 from ratchet.spark.engine import SETTINGS
 from ratchet.spark.execution import frame_lane
 from ratchet.spark.execution.decode import good_fields
+from ratchet.spark.execution.frame_trial import FrameTrial
 from ratchet.spark.execution.record_path import RecordPath
 from ratchet.spark.execution.statements import sql_errors
 from ratchet.spark.failure import explained
-from ratchet.spark.plan_dates import check_dates, needs_check
-from ratchet.spark.query_plan import QueryPlan
 from ratchet.spark.result import letters_of, rows_of
 from ratchet.spark.shipping.sender import sending_in_test
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -34,11 +33,12 @@ def transformed(path: RecordPath, session: SparkSession | None, records: pa.Tabl
         sending_in_test(spark, spec),
     ):
         good = spark.createDataFrame(records.drop_columns("_txn_time"), StructType(good_fields(spec.source)))
-        result = frame_lane.apply_transform(spec, path.txn_time, good)
+        outputs = frame_lane.apply_transform(spec, path.txn_time, good)
+        result = outputs.frames
         given = {**result, DEAD_LETTERS: letters_of(spec, result[DEAD_LETTERS])} if DEAD_LETTERS in result else result
         rows = {name: rows_of(spec, sink_of(spec, name), frame) for name, frame in given.items()}
-        if needs_check(spec):
-            check_dates(spec, QueryPlan.of(rows.values()).analyzed)
+        if isinstance(spec.transform, str) and path.probes:
+            FrameTrial(spec, path.txn_time, good, outputs.is_opaque).run()
         return {name: _taken(spec, name, frame) for name, frame in rows.items()}
 
 

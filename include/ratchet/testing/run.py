@@ -79,13 +79,26 @@ def run(
     to start and is kept for later calls. Raises what a job would raise: TransformError, which says what to correct, and
     Refused with the transform's own reason. Records before `closed_until` are late.
     """
+    return run_records(spec, given, txn_time, spark, endpoints, closed_until, probes=True)
+
+
+def run_records(
+    spec: Pipeline,
+    given: Sequence[object],
+    txn_time: datetime,
+    spark: SparkSession | None,
+    endpoints: Mapping[str, Endpoint] | None,
+    closed_until: datetime | None = None,
+    *,
+    probes: bool,
+) -> Result:
     tally = Tally()
     if closed_until and not (spec.close and closed_until.tzinfo):
         raise ValueError("closed_until needs a time zone, and a spec with close=Periods(…).")
     cutoff = Cutoff.of(spec.close, spec.timezone, closed_until) if spec.close and closed_until else None
     topics = Topics(tuple(LineTopic(branch.source.title, "") for branch in spec.branches))
     intake = replace(Intake.of(spec, topics, Servers({}, endpoints or {}), None), cutoff=cutoff)
-    path = RecordPath(spec, intake, txn_time, Screen(spec, row_limits.current(None, spec), topics))
+    path = RecordPath(spec, intake, txn_time, Screen(spec, row_limits.current(None, spec), topics), probes=probes)
     made = with_frames(path, spark).tables(batch_of(given, None, topics if spec.routes else None), tally)
     ranges = [OffsetRange(name, of_line(n, 0), 0, len(given)) for n, name in enumerate(topics.names)]
     for name, table in made.items():

@@ -73,8 +73,8 @@ def lost_column(spec: Pipeline, sink: str, hidden: str) -> TransformError:
     else:
         required = "_partition, _offset and _n"
     return TransformError(
-        f"{spec.name}: sink {sink!r}: {spec.transform} dropped the hidden column {hidden}. Keep {required} in every "
-        "select. Use an Accumulate sink to aggregate rows, and a First sink to deduplicate them."
+        f"{spec.name}: sink {sink!r}: {spec.transform} dropped the hidden column {hidden}. Return {required} with "
+        "the rows. They must be named in an Arrow transform, and in spark.sql, groupBy, mapInPandas and mapInArrow."
     )
 
 

@@ -24,11 +24,12 @@ def transform_of(
     endpoints: Mapping[str, Endpoint],
     starts: SinkOffsets,
     printed: Printed | None = None,
+    probes: bool = True,
 ) -> Callable[[pa.Table], dict[str, pa.Table]]:
     """Return the pipeline's Arrow transform. With routes, each batch must have records of exactly one topic."""
     if not spec.routes:
-        return TableTransform(spec, endpoints, printed)
-    transforms = {branch.source.title: TableTransform(branch, endpoints, printed) for branch in spec.branches}
+        return TableTransform(spec, endpoints, printed, probes)
+    transforms = {branch.source.title: TableTransform(branch, endpoints, printed, probes) for branch in spec.branches}
 
     def transform(records: pa.Table) -> dict[str, pa.Table]:
         outputs = transforms[topics.name(records["_partition"][0].as_py())](records)

@@ -6,7 +6,6 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
-import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -21,10 +20,8 @@ from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.transforms.positions import Position, is_at, positions_of
 from ratchet.transforms.tables import letters
-
-Position = tuple[int, int]
-"""The partition and offset of a record."""
 
 
 class Finding(NamedTuple):
@@ -68,7 +65,7 @@ class Screen:
         errors = self.decide(findings)
         if not errors:
             return result
-        result = {name: rows.filter(~_is_at(rows, errors)) for name, rows in result.items()}
+        result = {name: rows.filter(~is_at(rows, errors)) for name, rows in result.items()}
         earlier = [result[DEAD_LETTERS]] if DEAD_LETTERS in result else []
         result[DEAD_LETTERS] = pa.concat_tables([*earlier, self._letters(records, errors)], promote_options="default")
         return result
@@ -134,12 +131,11 @@ class Screen:
         )
 
     def _letters(self, records: pa.Table, errors: Mapping[Position, str]) -> pa.Table:
-        first_rows = _is_at(records, errors) & (records["_n"].to_numpy() == 0)
+        first_rows = is_at(records, errors) & (records["_n"].to_numpy() == 0)
         bad = records.select(["_partition", "_offset", "_n", "_record"]).filter(first_rows)
         if bad.num_rows != len(errors):
             raise self.foreign_row()
-        positions = zip(bad["_partition"].to_pylist(), bad["_offset"].to_pylist(), strict=True)
-        bad = bad.append_column("error", pa.array([errors[position] for position in positions], pa.string()))
+        bad = bad.append_column("error", pa.array([errors[position] for position in positions_of(bad)], pa.string()))
         return pa.concat_tables(map(letters, bad.to_batches()))
 
 
@@ -183,10 +179,3 @@ def _as_delivered(sink: Sink, rows: pa.Table) -> pa.Table:
 
 def _error(holder: str, reason: str) -> str:
     return f"{holder} cannot hold the row: {reason}"
-
-
-def _is_at(rows: pa.Table, positions: Collection[Position]) -> npt.NDArray[np.bool_]:
-    partitions, offsets = (pc.fill_null(rows[name], -1).to_numpy() for name in ("_partition", "_offset"))
-    mask = np.isin(offsets, [offset for _, offset in positions])
-    mask[mask] = [at in positions for at in zip(partitions[mask].tolist(), offsets[mask].tolist(), strict=True)]
-    return mask

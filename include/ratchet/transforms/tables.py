@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext, redirect_stdout
 from datetime import datetime
 from io import StringIO
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from ratchet.errors import TransformError
 from ratchet.sinks.lookup import applies_whole_stream, sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import NAMED, WIDER
+from ratchet.transforms.batch_probe import BatchProbe, Coverage
 from ratchet.transforms.lookups import provided, reason_masker
+from ratchet.transforms.positions import positions_of
 from ratchet.transforms.printed import Printed
 from ratchet.transforms.result import (
     ESCAPED_NUL,
@@ -44,11 +48,18 @@ class TableTransform:
     The result for a record must not depend on which others are beside it: where batches end is nobody's promise.
     """
 
-    def __init__(self, spec: Pipeline, endpoints: Mapping[str, Endpoint] | None = None, printed: Printed | None = None):
+    def __init__(
+        self,
+        spec: Pipeline,
+        endpoints: Mapping[str, Endpoint] | None = None,
+        printed: Printed | None = None,
+        probes: bool = True,
+    ):
         self._copying = printed.copying if printed and not spec.private else nullcontext
         self._spec, self._endpoints = spec, endpoints or {}
         self._sinks = sinks_of(spec)
         self._function = spec.load_transform()
+        self._probed, self._probes = Coverage(), probes
         self._streams = TableStreams(spec, self._probe) if applies_whole_stream(spec) else None
 
     def clearing_sinks(self, records: pa.Table) -> list[str]:
@@ -90,13 +101,27 @@ class TableTransform:
         given = {sink.name: self._rows(sink, result[sink.name]) for sink in declared}
         if DEAD_LETTERS in result and result[DEAD_LETTERS].num_rows:
             given[DEAD_LETTERS] = self._rows(letters, _letters(spec, result[DEAD_LETTERS], records, mask))
+        if self._function and self._probes and (probed := self._probed | Coverage.of(records)) != self._probed:
+            null_columns = probed.null_columns - self._probed.null_columns
+            BatchProbe(spec, self._function, self._sample_rows).check(records, given, null_columns)
+            self._probed = probed
         return TableDeletions(spec, self._probe, self._rows).apply(records, given)
 
-    def _probe(self, records: pa.Table) -> dict[str, pa.Table]:
-        if self._function is None:
+    def _sample_rows(self, function: Callable[..., Any], records: pa.Table) -> dict[str, pa.Table]:
+        try:
+            result = self._probe(records, function)
+            rows = {sink.name: self._rows(sink, result[sink.name]) for sink in self._sinks[:-1]}
+            if DEAD_LETTERS in result and result[DEAD_LETTERS].num_rows:
+                rows[DEAD_LETTERS] = result[DEAD_LETTERS].select(["_partition", "_offset"])
+            return rows
+        except Exception as error:
+            raise TransformError(str(raised(self._spec, error))) from None
+
+    def _probe(self, records: pa.Table, function: Callable[..., Any] | None = None) -> dict[str, pa.Table]:
+        if (function := function or self._function) is None:
             return {sink.name: records for sink in self._spec.sinks}
         with provided(self._spec, self._endpoints), redirect_stdout(StringIO()):
-            return check_names(self._spec, self._function(records), pa.Table, "Table")
+            return check_names(self._spec, function(records), pa.Table, "Table")
 
     def _rows(self, sink: Sink, table: pa.Table) -> pa.Table:
         names = table.column_names
@@ -160,13 +185,11 @@ def _letters(spec: Pipeline, table: pa.Table, records: pa.Table, mask: Masker | 
 
 def _values_at(rows: pa.Table, records: pa.Table) -> pa.ChunkedArray:
     """Return the value of each row's record, which only the record's first row is sure to carry."""
-
-    def positions(table: pa.Table) -> list[tuple[int, int]]:
-        return list(zip(table["_partition"].to_pylist(), table["_offset"].to_pylist(), strict=True))
-
     first_rows = records.select(["_partition", "_offset", "_record"]).filter(pc.equal(records["_n"], 0))
-    numbers = {position: number for number, position in enumerate(positions(first_rows))}
-    return pc.struct_field(first_rows["_record"], "value").take(pa.array(map(numbers.get, positions(rows)), pa.int64()))
+    numbers = {position: number for number, position in enumerate(positions_of(first_rows))}
+    return pc.struct_field(first_rows["_record"], "value").take(
+        pa.array(map(numbers.get, positions_of(rows)), pa.int64())
+    )
 
 
 def _or_default(table: pa.Table, column: Column, otherwise: object) -> pa.ChunkedArray:

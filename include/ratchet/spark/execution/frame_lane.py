@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 
@@ -17,22 +18,25 @@ from ratchet.sinks.writer import Into, Written, vote_for
 from ratchet.spark import rounded_decimals
 from ratchet.spark.batch_limits import MAX_ROW_BYTES, batch_limits
 from ratchet.spark.execution.frame_deletions import FrameDeletions
+from ratchet.spark.execution.frame_function import FrameFunction, Outputs, with_txn_time
 from ratchet.spark.execution.frame_probe import FrameProbe
 from ratchet.spark.execution.frame_streams import FrameStreams
+from ratchet.spark.execution.frame_trial import FrameTrial
 from ratchet.spark.execution.intake import Intake
+from ratchet.spark.execution.numbering import Numbering
 from ratchet.spark.execution.record_cache import RECORD_GUARD, record_cache
+from ratchet.spark.execution.repeats import check_rows
 from ratchet.spark.execution.screening import reject
 from ratchet.spark.execution.statements import is_statement_error, needs_numbering, run_statements, sql_errors
 from ratchet.spark.execution.tally import Tally
-from ratchet.spark.failure import is_sparks
 from ratchet.spark.plan_dates import check_dates
 from ratchet.spark.query_plan import QueryPlan
 from ratchet.spark.result import letters_of, rows_of
+from ratchet.spark.version_check import checked
 from ratchet.spark.writing import CheckFailed, Writing, write
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql
-from ratchet.transforms.lookups import reason_masker
-from ratchet.transforms.result import check_names, raised
+from ratchet.transforms.batch_probe import Coverage
 from ratchet.transforms.screen import Screen
 
 MIN_TUNED_OFFSETS = 20_000
@@ -44,11 +48,11 @@ Step = Callable[[str], AbstractContextManager[None]]
 
 def run(
     source: DataFrame, spec: Pipeline, intake: Intake, work: SliceWork, into: Into, screen: Screen, step: Step
-) -> tuple[dict[str, SinkVote], Tally, tuple[str, ...]]:
-    """Write a slice, and return its votes, its tally and the warnings about its transform.
+) -> tuple[dict[str, SinkVote], Tally]:
+    """Write a slice, and return its votes and its tally.
 
-    1. Call the transform, and inspect its plan.
-    2. Read, keep, decode and cache the records, and write the decoder's dead letters.
+    1. Call the transform, and check its plan.
+    2. Read, keep, decode and cache the records, write the decoder's dead letters, and probe the transform.
     3. Check and write the rows of all sinks.
     4. If a row failed, remove the bad records from every sink and write again. The vote will not name the writers of
        step 3, so their rows are discarded like those of a repeated Spark task.
@@ -58,24 +62,24 @@ def run(
     with batch_limits(source.sparkSession) as lift_byte_limit, record_cache(source, spec, intake, into) as cache:
         # Step 1
         with step("transform"):
-            result = apply_transform(spec, work.txn_time, cache.rows, numbered=False)
-            rows = {sink.name: rows_of(spec, sink, result[sink.name]) for sink in sinks_of(spec)[:-1]}
-            if DEAD_LETTERS in result:
-                rows[DEAD_LETTERS] = _letter_rows(spec, result[DEAD_LETTERS])
-            # SQL was validated with the spec.
-            is_sql = isinstance(spec.transform, Sql)
-            plan = QueryPlan.of(rows.values()) if is_tuned or not is_sql else QueryPlan("", "")
-            check_dates(spec, plan.analyzed)
+            outputs = apply_transform(spec, work.txn_time, cache.rows, numbered=False)
+            rows = {sink.name: rows_of(spec, sink, outputs.frames[sink.name]) for sink in sinks_of(spec)[:-1]}
+            if DEAD_LETTERS in outputs.frames:
+                rows[DEAD_LETTERS] = _letter_rows(spec, outputs.frames[DEAD_LETTERS])
+            plan = QueryPlan.of(rows.values()) if is_tuned and not outputs.plan.optimized else outputs.plan
         # Step 2
         with step("decode"):
             tally, undecodable = cache.fill(omit_record=is_tuned and not plan.may_evaluate(RECORD_GUARD))
             tally.add_clearing_sinks(lambda _: clearing_sinks(spec, work.txn_time, cache.rows))
+            if not isinstance(spec.transform, Sql):
+                batch = Coverage.sized(sum(tally.records.values()), tally.null_columns)
+                FrameTrial(spec, work.txn_time, cache.stored, outputs.is_opaque).run_once(batch)
         # Step 3
         with step("write"):
             if is_tuned and tally.row_bytes <= MAX_ROW_BYTES:
                 lift_byte_limit()
             try:
-                written, findings = _write(spec, rows, into, screen), []
+                written, findings = _write(spec, rows, outputs, into, screen), []
             except CheckFailed as failure:
                 written, findings = {}, failure.findings
         # Step 4
@@ -83,14 +87,17 @@ def run(
             with step("screen"):
                 rows = reject(spec, screen, source, intake, rows, findings)
                 # A lookup may have changed since step 3. With alternatives, only a whole record can be judged.
-                written = _write(spec, rows, into, screen if len(work.limits.alternatives) == 1 else None)
+                written = _write(spec, rows, outputs, into, screen if len(work.limits.alternatives) == 1 else None)
     written[DEAD_LETTERS] = [*undecodable, *written.get(DEAD_LETTERS, ())]
-    return {name: vote_for(writers) for name, writers in written.items()}, tally, () if is_sql else plan.warnings
+    return {name: vote_for(writers) for name, writers in written.items()}, tally
 
 
-def _write(spec: Pipeline, rows: dict[str, DataFrame], into: Into, screen: Screen | None) -> dict[str, list[Written]]:
+def _write(
+    spec: Pipeline, rows: dict[str, DataFrame], outputs: Outputs, into: Into, screen: Screen | None
+) -> dict[str, list[Written]]:
     def task(name: str) -> Writing:
-        return Writing(sink_of(spec, name), into, None if name == DEAD_LETTERS else screen, needs_numbering(spec, name))
+        checks = None if name == DEAD_LETTERS else screen
+        return Writing(sink_of(spec, name), into, checks, name in outputs.unnumbered, name in outputs.joined)
 
     try:
         return write([(frame, task(name)) for name, frame in rows.items()])
@@ -102,30 +109,45 @@ def _write(spec: Pipeline, rows: dict[str, DataFrame], into: Into, screen: Scree
         raise
 
 
-def apply_transform(
-    spec: Pipeline, txn_time: datetime, good: DataFrame, *, numbered: bool = True
-) -> dict[str, DataFrame]:
-    """Add `_txn_time` to valid records and transform them. See `run_statements` for `numbered`."""
+def apply_transform(spec: Pipeline, txn_time: datetime, good: DataFrame, *, numbered: bool = True) -> Outputs:
+    """Add `_txn_time` to valid records and transform them.
+
+    Without `numbered`, the caller's job numbers the `unnumbered` sinks' rows, and checks those of the `joined` ones.
+    """
     probe = _probe(spec, txn_time, good)
     records, rejected = FrameStreams(spec, probe).split(probe.records)
-    result = _call_transform(spec, records, numbered)
-    if result and rounded_decimals.may_pad(spec):
-        guarded = rounded_decimals.guarded(spec, records, QueryPlan.of(result.values()).analyzed)
-        if guarded is not records:
-            records, result = guarded, _call_transform(spec, guarded, numbered)
-    result = FrameDeletions(spec, records, probe).apply(result)
-    if rejected is not None and DEAD_LETTERS in result:
-        own = result[DEAD_LETTERS]
-        # `letters_of` and `rows_of` report a missing column.
-        is_valid = {"_partition", "_offset", "_record"} <= set(own.columns)
-        rejected = rejected.unionByName(own, allowMissingColumns=True) if is_valid else own
+    outputs = _checked_outputs(spec, records)
+    check_dates(spec, outputs.plan.analyzed)
+    if outputs.frames and rounded_decimals.may_pad(spec):
+        analyzed = outputs.plan.analyzed or QueryPlan.of(outputs.frames.values()).analyzed
+        if (guarded := rounded_decimals.guarded(spec, records, analyzed)) is not records:
+            records, outputs = guarded, _checked_outputs(spec, guarded)
+    frames = _completed(spec, FrameDeletions(spec, records, probe).apply(outputs.frames), rejected, good)
+    if any(frames[name] is not outputs.frames.get(name) for name in frames):
+        outputs = replace(outputs, frames=frames, plan=QueryPlan())
+    return _numbered(spec, outputs) if numbered else outputs
+
+
+def _numbered(spec: Pipeline, outputs: Outputs) -> Outputs:
+    frames = dict(outputs.frames)
+    for name in outputs.unnumbered | outputs.joined:
+        rows = rows_of(spec, sink_of(spec, name), frames[name])
+        if name in outputs.unnumbered:
+            frames[name] = rows.mapInArrow(checked(Numbering(spec.private)), rows.schema)
+        else:
+            check_rows(name, rows)
+    return Outputs(frames, is_opaque=outputs.is_opaque)
+
+
+def _completed(
+    spec: Pipeline, result: dict[str, DataFrame], rejected: DataFrame | None, good: DataFrame
+) -> dict[str, DataFrame]:
+    """Add the dead letters of `rejected` records, and give each dead letter its record's value."""
     if rejected is not None:
-        result[DEAD_LETTERS] = rejected
+        own = result.get(DEAD_LETTERS)
+        result[DEAD_LETTERS] = rejected if own is None else rejected.unionByName(own, allowMissingColumns=True)
     position, letters = ["_partition", "_offset"], result.get(DEAD_LETTERS)
     if letters is None or not spec.source.value.may_give_several_rows:
-        return result
-    if not {*position, "_record"} <= set(letters.columns):
-        # `letters_of` and `rows_of` report the missing column.
         return result
     # Only a record's first row is sure to carry its value.
     records = good.where(F.col("_n") == 0).select(*position, "_record")
@@ -138,31 +160,17 @@ def clearing_sinks(spec: Pipeline, txn_time: datetime, good: DataFrame) -> list[
 
 
 def _probe(spec: Pipeline, txn_time: datetime, good: DataFrame) -> FrameProbe:
-    return FrameProbe(good.withColumn("_txn_time", F.lit(txn_time)), partial(_call_transform, spec, numbered=False))
-
-
-def _call_transform(spec: Pipeline, records: DataFrame, numbered: bool) -> dict[str, DataFrame]:
-    if isinstance(spec.transform, Sql):
-        return run_statements(spec, records, numbered=numbered)
     function = spec.load_transform()
-    assert function is not None
-    try:
-        returned = function(records)
-    except Exception as error:
-        if spec.private and not is_sparks(error):
-            raise raised(spec, error) from None
-        raise
-    result = check_names(spec, returned, DataFrame, "DataFrame")
-    return {name: _mask_reasons(rows) if name == DEAD_LETTERS else rows for name, rows in result.items()}
+    transform = partial(run_statements, spec) if function is None else FrameFunction(spec, function).frames
+    return FrameProbe(with_txn_time(good, txn_time), transform)
 
 
-def _mask_reasons(letters: DataFrame) -> DataFrame:
-    mask = reason_masker()
-    if mask is None or "error" not in letters.columns:
-        return letters
-    # With regexp_replace, the query plan in Spark's UI and logs would show the secrets.
-    masked = F.udf(lambda reason: reason and mask(reason), useArrow=False)
-    return letters.withColumn("error", masked(F.col("error").cast("string")))
+def _checked_outputs(spec: Pipeline, records: DataFrame) -> Outputs:
+    if function := spec.load_transform():
+        return FrameFunction(spec, function)(records)
+    # SQL was validated with the spec.
+    frames = run_statements(spec, records)
+    return Outputs(frames, unnumbered=frozenset(name for name in frames if needs_numbering(spec, name)))
 
 
 def dead_letter_rows(spec: Pipeline, decoded: DataFrame, result: dict[str, DataFrame]) -> DataFrame:

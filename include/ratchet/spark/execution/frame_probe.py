@@ -7,18 +7,17 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
-from pyspark.sql import Column, DataFrame
+from pyspark.sql import Column, DataFrame, SparkSession
 from pyspark.sql import functions as F
 from pyspark.sql.types import StructField, StructType
 
 from ratchet.sinks.types import DELETED
-from ratchet.spark.query_plan import QueryPlan
+from ratchet.spark.query_plan import TRUNCATED, QueryPlan
 
 _STAND_IN = 7_204_861_935
 """The only value of the range that stands in for the records, by which a plan shows that it still reads them."""
 _ORIGIN = "ratchet.origin"
 """Spark keeps a column's metadata through filters, joins and aliases, and drops it from computed columns."""
-_TRUNCATED = re.compile(r"\.\.\. [\d,]+ more (?:field|character)|Truncated plan of")
 _KEEPS_EVERY_ROW = re.compile(r"(?:\W*(?:Project|Range) .*\n)+\s*== Physical Plan")
 
 
@@ -46,7 +45,7 @@ class Plan:
         return bool(_KEEPS_EVERY_ROW.match(self.text))
 
     def reads(self, names: Iterable[str]) -> bool:
-        return bool(_TRUNCATED.search(self.text)) or any(_marker(name) in self.text for name in names)
+        return bool(TRUNCATED.search(self.text)) or any(_marker(name) in self.text for name in names)
 
 
 @dataclass(frozen=True)
@@ -94,8 +93,7 @@ class FrameProbe:
 
     @cached_property
     def _stand_in(self) -> DataFrame:
-        """One row of nulls that Spark cannot fold. Each column's expression has its name."""
-        return self.records.sparkSession.range(_STAND_IN, _STAND_IN + 1).select(*map(_opaque, self.records.schema))
+        return stand_in(self.records.sparkSession, self.records.schema)
 
     @cached_property
     def _outputs(self) -> Mapping[str, DataFrame]:
@@ -111,6 +109,17 @@ class FrameProbe:
         except Exception:
             # It has read the stand-in's nulls, or it fails on the real records too, which reports the error.
             return {}
+
+
+def stand_in(spark: SparkSession, schema: StructType, *, is_readable: bool = True) -> DataFrame:
+    """Return one row of nulls that Spark cannot fold. Each column's expression has its name."""
+    row = spark.range(_STAND_IN, _STAND_IN + 1)
+    row = (
+        row
+        if is_readable
+        else row.where(F.raise_error(F.lit("ratchet tests whether the transform reads its input")).cast("boolean"))
+    )
+    return row.select(*map(_opaque, schema))
 
 
 def _opaque(field: StructField) -> Column:

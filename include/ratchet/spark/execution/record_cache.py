@@ -31,6 +31,7 @@ from ratchet.spark.tasks import collect
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.transforms.batch_probe import null_columns_of
 from ratchet.transforms.result import ESCAPED_NUL, GIVEN_UP
 from ratchet.transforms.tables import letters
 
@@ -66,6 +67,7 @@ class ReadTask:
                     writer.write(self.dead_letters, self._letters(opened.dead))
                 if count := opened.rows.num_rows:
                     tally.row_bytes = max(tally.row_bytes, opened.rows.nbytes // count)
+                    tally.null_columns |= null_columns_of(opened.rows)
                     columns = dict(zip(opened.rows.schema.names, opened.rows.columns, strict=True))
                     if omits_record:
                         columns["_record"] = pa.nulls(count, RECORD)
@@ -91,8 +93,12 @@ class RecordCache:
 
     @property
     def rows(self) -> DataFrame:
-        guarded = F.coalesce("_record", F.raise_error(RECORD_GUARD))
-        return self.decoded.where(F.col(_REPORT).isNull()).select(f"{_ROW}.*").withColumn("_record", guarded)
+        return self.stored.withColumn("_record", F.coalesce("_record", F.raise_error(RECORD_GUARD)))
+
+    @property
+    def stored(self) -> DataFrame:
+        """The rows, in which an omitted `_record` is null."""
+        return self.decoded.where(F.col(_REPORT).isNull()).select(f"{_ROW}.*")
 
     def fill(self, *, omit_record: bool) -> tuple[Tally, list[Written]]:
         """Run the job, and return its tally and the writers of its dead letters.

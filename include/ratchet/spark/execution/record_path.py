@@ -35,6 +35,8 @@ class RecordPath:
     """Runs a DataFrame or SQL transform in a test. A job runs those in `frame_lane`, with this intake and screen."""
     frame_clearing_sinks: Callable[[], list[str]] | None = None
     """Returns the sinks in which that transform follows a truncation."""
+    probes: bool = True
+    """Whether the transform is probed for results that depend on the batch."""
 
     @classmethod
     def of(cls, spec: Pipeline, intake: Intake, work: SliceWork) -> RecordPath:
@@ -53,7 +55,7 @@ class RecordPath:
         """
         intake = self.intake
         transform = self.frame_transform or transform_of(
-            self.spec, intake.topics, intake.servers.endpoints, intake.sink_starts, printed
+            self.spec, intake.topics, intake.servers.endpoints, intake.sink_starts, printed, self.probes
         )
         for opened in intake.opened(inputs, tally, writer):
             # A job plans a DataFrame transform even if no record is valid.

@@ -13,9 +13,7 @@ from pyspark.sql import functions as F
 
 from ratchet.errors import TransformError
 from ratchet.sinks.lookup import sink_of
-from ratchet.spark.execution.numbering import Numbering
 from ratchet.spark.failure import is_of_the_engine, said
-from ratchet.spark.version_check import checked
 from ratchet.spec.functions import SUMS_BELONG_TO_SINKS
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql
@@ -31,15 +29,15 @@ _TAIL = re.compile(r" SQLSTATE: \w+|\n== SQL|; line \d+ pos \d+")
 _AGGREGATES = ("MISSING_GROUP_BY", "MISSING_AGGREGATION", "UNSUPPORTED_GROUPING_EXPRESSION")
 
 
-def run_statements(spec: Pipeline, records: DataFrame, *, numbered: bool = True) -> dict[str, DataFrame]:
+def run_statements(spec: Pipeline, records: DataFrame) -> dict[str, DataFrame]:
     """Return each statement's result by sink, with the hidden position columns.
 
     Spark analyzes the statements but reads nothing yet. Raises TransformError for an invalid statement.
-    Without `numbered`, the caller applies `Numbering` where `needs_numbering` says so.
+    The caller applies `Numbering` where `needs_numbering` says so.
     """
     assert isinstance(spec.transform, Sql)
     return {
-        name: _apply_statement(spec, name, statement_of(text), records, numbered)
+        name: _apply_statement(spec, name, statement_of(text), records)
         for name, text in spec.transform.statements.items()
     }
 
@@ -75,7 +73,7 @@ def sql_errors(spec: Pipeline, name: str) -> Iterator[None]:
         raise failure from (None if spec.private else error)
 
 
-def _apply_statement(spec: Pipeline, name: str, statement: Statement, records: DataFrame, numbered: bool) -> DataFrame:
+def _apply_statement(spec: Pipeline, name: str, statement: Statement, records: DataFrame) -> DataFrame:
     hidden = [c for c in ("_partition", "_offset", "_n", "_deleted", "_record") if c in records.columns]
     with sql_errors(spec, name):
         frame = records.alias(statement.alias)
@@ -101,10 +99,7 @@ def _apply_statement(spec: Pipeline, name: str, statement: Statement, records: D
     picked = [F.col(actual_names[each.lower()]).alias(each) for each in wanted if each.lower() in actual_names]
     overridden = [F.col(each) for each in sorted(statement.made)]
     position = [F.col(_POSITION)[each].alias(each) for each in hidden if each not in statement.made]
-    rows = frame.select(*picked, *overridden, *position)
-    if numbered and needs_numbering(spec, name):
-        return rows.mapInArrow(checked(Numbering(spec.private)), rows.schema)
-    return rows
+    return frame.select(*picked, *overridden, *position)
 
 
 def _format_location(location: re.Match[str] | None) -> str:

@@ -45,6 +45,8 @@ class Tally:
     cut: int = 0
     row_bytes: int = 0
     """The highest mean size of a batch's decoded rows. Only the DataFrame path measures it."""
+    null_columns: set[str] = field(default_factory=set[str])
+    """The decoded columns that have a null. Only the DataFrame path collects them."""
     micros: tuple[int, ...] = ()
     """The minimum and maximum Kafka timestamp in microseconds, or nothing if there were no records."""
     event_spans: Spans = ()
@@ -141,6 +143,7 @@ class Tally:
         """Serialize the tally for the driver."""
         beside = {column: sorted(names) for column, names in self.beside.items()}
         sets = {"found": sorted(self.found), "parts": sorted(self.parts), "beside": beside, "kept": self.kept.to_json()}
+        sets["null_columns"] = sorted(self.null_columns)
         reports = {"drift": self.stored_drift, "losses": [*map(asdict, self.losses)], "signs": self.stored_sightings}
         return json.dumps({**vars(self), **sets, **reports, "fields": self.stored_fields})
 
@@ -162,6 +165,7 @@ class Tally:
             total.event_spans = merged([*total.event_spans, *report["event_spans"]])
             total.period_spans = merged([*total.period_spans, *report["period_spans"]])
             total.row_bytes = max(total.row_bytes, report["row_bytes"])
+            total.null_columns |= set(report["null_columns"])
             total.cut += report["cut"]
             total.found |= set(report["found"])
             total._add_siblings(report["beside"])

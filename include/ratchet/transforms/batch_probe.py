@@ -1,0 +1,182 @@
+"""Transforms a few records again, in other company and at another time, and refuses a transform whose rows change.
+
+This is the only check of code that no plan shows: Arrow transforms, UDFs, and Python that runs on the driver.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from ratchet.errors import BatchDependent, TransformError
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.transforms.earlier_clock import with_earlier_clock
+from ratchet.transforms.positions import Position, is_at, positions_of
+
+Function = Callable[..., Any]
+Tables = Mapping[str, pa.Table]
+_SAMPLE = 16
+_POSITION = ["_partition", "_offset"]
+_TOLERANCE = 1e-5
+"""Numeric libraries round differently by batch size, some in single precision."""
+
+
+@dataclass(frozen=True)
+class Coverage:
+    """The kind of batch that has been probed. Filling nulls from their neighbours shows only in a batch with nulls."""
+
+    size: int = 0
+    null_columns: frozenset[str] = frozenset()
+
+    @classmethod
+    def of(cls, records: pa.Table) -> Coverage:
+        return cls.sized(records.num_rows, null_columns_of(records))
+
+    @classmethod
+    def sized(cls, size: int, null_columns: Collection[str]) -> Coverage:
+        return cls(min(size, _SAMPLE), frozenset(null_columns if size > 1 else ()))
+
+    def __or__(self, other: Coverage) -> Coverage:
+        return Coverage(max(self.size, other.size), self.null_columns | other.null_columns)
+
+
+def null_columns_of(records: pa.Table | pa.RecordBatch) -> set[str]:
+    columns = zip(records.column_names, records.columns, strict=True)
+    return {name for name, values in columns if values.null_count and not name.startswith("_")}
+
+
+class _Difference(NamedTuple):
+    sink: str
+    position: Position
+    what: str
+
+
+@dataclass(frozen=True)
+class BatchProbe:
+    """`apply` calls a function on records, and returns each sink's columns with their positions."""
+
+    spec: Pipeline
+    function: Function
+    apply: Callable[[Function, pa.Table], Tables]
+
+    def check(self, records: pa.Table, outputs: Tables, null_columns: Collection[str]) -> None:
+        """Raise BatchDependent unless two samples of the records give the same rows as in `outputs`.
+
+        Only one of them can have the batch's minimum or maximum.
+        """
+        first, second = _samples(records, outputs, null_columns)
+        sample, earlier = records.filter(is_at(records, first)), with_earlier_clock(self.function)
+        padded = _between_copies(sample, records.num_rows)
+        # A transform may reject a batch with duplicates, and then nothing is committed.
+        attempts = dict.fromkeys([earlier, self.function], padded)
+        self._compare(records, outputs, first, [*attempts.items(), (self.function, sample)])
+        if second:
+            self._compare(records, outputs, second, [(self.function, records.filter(is_at(records, second)))])
+
+    def _compare(
+        self, records: pa.Table, outputs: Tables, positions: set[Position], attempts: list[tuple[Function, pa.Table]]
+    ) -> None:
+        """Compare the outputs with those of the first attempt that succeeds."""
+        for function, batch in attempts:
+            with suppress(TransformError):
+                probed = self.apply(function, batch)
+                break
+        else:
+            return
+        if not _difference(outputs, probed, positions):
+            return
+        # A lookup may have changed meanwhile.
+        outputs = self.apply(self.function, records)
+        if difference := _difference(outputs, self.apply(function, batch), positions):
+            is_unrepeatable = False
+            with suppress(TransformError):
+                is_unrepeatable = bool(_difference(outputs, self.apply(function, records), positions))
+            raise self._refusal(difference, is_unrepeatable)
+
+    def _refusal(self, difference: _Difference, is_unrepeatable: bool) -> BatchDependent:
+        partition, offset = difference.position
+        cause = (
+            "when it runs again. Use _txn_time instead of the clock, and a hash of the record instead of random values."
+            if is_unrepeatable
+            else "beside other records, so its result depends on the batch. Compute each row from its own record; use "
+            "a First sink to remove duplicates, an Upsert for the latest row, and an Accumulate for totals."
+        )
+        return BatchDependent(
+            f"{self.spec.name}: sink {difference.sink!r}: {self.spec.transform} gives the record at partition "
+            f"{partition}, offset {offset} {difference.what} {cause}"
+        )
+
+
+def _samples(records: pa.Table, outputs: Tables, null_columns: Collection[str]) -> tuple[set[Position], set[Position]]:
+    """Choose two disjoint samples. The first prefers records without a row, and records with nulls."""
+    count, offsets = records.num_rows, records["_offset"].to_numpy()
+    indexes: list[int] = []
+    for name, rows in outputs.items():
+        if name != DEAD_LETTERS and rows.num_rows != count:
+            kept = pc.fill_null(rows["_offset"], -1).to_numpy()
+            indexes += np.flatnonzero(~np.isin(offsets, kept))[-2:].tolist()
+    for name in sorted(null_columns):
+        indexes += np.flatnonzero(records[name].is_null().to_numpy())[-1:].tolist()
+    size = max(1, min(count // 2, len(indexes) + _SAMPLE))
+    spread = np.linspace(count - 1, 0, 2 * size).round().astype(int).tolist()
+    indexes = [*dict.fromkeys([*indexes, *spread[::2], *spread[1::2]])]
+    chosen = [*positions_of(records.select(_POSITION).take(indexes))]
+    return {*chosen[:size]}, {*chosen[size : size + _SAMPLE]} - {*chosen[:size]}
+
+
+def _between_copies(sample: pa.Table, batch_size: int) -> pa.Table:
+    """Put copies at lower and higher offsets around the sample, and make the size differ from the batch's."""
+    offsets, index = sample["_offset"].to_numpy(), sample.schema.get_field_index("_offset")
+    span, steps = int(np.ptp(offsets)) + 1, (-1, 0, 1, 2) if 3 * sample.num_rows == batch_size else (-1, 0, 1)
+    copies = (sample.set_column(index, sample.field(index), pa.array(offsets + step * span)) for step in steps)
+    return pa.concat_tables(copies).combine_chunks()
+
+
+def _difference(first: Tables, second: Tables, positions: Collection[Position]) -> _Difference | None:
+    for name in sorted({*first, *second}):
+        tables = [_comparable(name, each[name], positions) if name in each else None for each in (first, second)]
+        if None not in tables and tables[0].equals(tables[1]):
+            continue
+        one, other = map(_by_record, tables)
+        for position in sorted({*one, *other}):
+            if len(one[position]) != len(other[position]):
+                return _Difference(name, position, "another number of rows")
+            for a, b in zip(one[position], other[position], strict=True):
+                if column := next((each for each in a if not _is_same(a[each], b[each])), None):
+                    return _Difference(name, position, f"another value of {column!r}")
+    return None
+
+
+def _comparable(name: str, rows: pa.Table, positions: Collection[Position]) -> pa.Table:
+    """Neither the numbers of a record's rows nor a dead letter's reason are data."""
+    rows = rows.select(_POSITION if name == DEAD_LETTERS else [each for each in rows.column_names if each != "_n"])
+    return rows.filter(is_at(rows, positions))
+
+
+def _by_record(rows: pa.Table | None) -> defaultdict[Position, list[dict[str, Any]]]:
+    result: defaultdict[Position, list[dict[str, Any]]] = defaultdict(list)
+    for row in sorted(rows.to_pylist() if rows else (), key=lambda each: repr(_rounded(each))):
+        result[row["_partition"], row["_offset"]].append(row)
+    return result
+
+
+def _rounded(row: Mapping[str, Any]) -> list[Any]:
+    return [f"{value:.4g}" if isinstance(value, float) else value for value in row.values()]
+
+
+def _is_same(a: Any, b: Any) -> bool:
+    if isinstance(a, float) and isinstance(b, float):
+        return math.isclose(a, b, rel_tol=_TOLERANCE, abs_tol=1e-9) or (math.isnan(a) and math.isnan(b))
+    if isinstance(a, dict) and isinstance(b, dict):
+        return _is_same([*a.items()], [*b.items()])
+    if isinstance(a, list | tuple) and isinstance(b, list | tuple):
+        return len(a) == len(b) and all(map(_is_same, a, b))
+    return a == b

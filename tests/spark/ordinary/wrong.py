@@ -1,0 +1,189 @@
+"""Transforms whose rows depend on the batch or the attempt."""
+
+import random
+import uuid
+from datetime import UTC, date, datetime
+
+import pandas as pd
+import pyarrow as pa
+from pyspark.sql import Window
+from pyspark.sql import functions as F
+
+from ratchet import Accumulate, Upsert
+
+from .shop import case, countries, products
+
+RECORD = ["_partition", "_offset"]
+AMOUNTS = "id bigint, amount double"
+OTHER_RECORDS, AGAIN = "beside other records", "when it runs again"
+REPEATS = "a join repeats the record"
+
+
+@case(AMOUNTS, "dropDuplicates.*First sink")
+def deduplicated(df):
+    return {"out": df.dropDuplicates(["id"])}
+
+
+@case("id bigint", "dropDuplicates or distinct")
+def distinct_after_select(df):
+    return {"out": df.select("id").distinct()}
+
+
+@case(AMOUNTS, "window function.*Upsert")
+def latest_by_window(df):
+    rank = F.row_number().over(Window.partitionBy("id").orderBy(F.desc("at")))
+    return {"out": df.withColumn("rank", rank).where("rank = 1").select("id", "amount")}
+
+
+@case(AMOUNTS, "window function")
+def window_by_offset_alone(df):
+    return {"out": df.withColumn("amount", F.sum("amount").over(Window.partitionBy("_offset")))}
+
+
+@case(AMOUNTS, "aggregates across records.*Accumulate")
+def grouped(df):
+    return {"out": df.groupBy("id").agg(F.sum("amount").alias("amount"))}
+
+
+@case(AMOUNTS, "aggregates across records")
+def share_of_the_total(df):
+    return {"out": df.crossJoin(df.agg(F.sum("amount").alias("total"))).withColumn("amount", F.expr("amount / total"))}
+
+
+@case(AMOUNTS, "other records")
+def payments_without_refunds(df):
+    refunds = df.where("kind = 'refund'").select("id")
+    return {"out": df.where("kind = 'payment'").join(refunds, "id", "left_anti")}
+
+
+@case(AMOUNTS, "other records")
+def payments_without_distinct_refunds(df):
+    return {"out": df.join(df.where("kind = 'refund'").select("id").distinct(), "id", "left_anti")}
+
+
+@case(AMOUNTS, "other records|aggregates")
+def subquery_on_the_records(df):
+    df.createOrReplaceTempView("orders")
+    return {"out": df.sparkSession.sql("select * from orders where amount > (select avg(amount) from orders)")}
+
+
+@case(AMOUNTS, "max_records")
+def top_ten(df):
+    return {"out": df.orderBy(F.desc("amount")).limit(10)}
+
+
+@case("id bigint, name string", "reference table")
+def reference_on_the_left(df):
+    return {"out": countries(df).join(df, "country", "left").select("id", "name")}
+
+
+@case(AMOUNTS, "other records")
+def cogrouped(df):
+    rows = df.select(*RECORD, "id", "amount")
+    others = df.select("id").groupBy("id")
+    return {"out": rows.groupBy("id").cogroup(others).applyInPandas(lambda left, _: left, rows.schema)}
+
+
+@case("id bigint, loaded_at timestamp", r"current_timestamp\(\).*_txn_time")
+def audit_column(df):
+    return {"out": df.withColumn("loaded_at", F.current_timestamp()).select("id", "loaded_at")}
+
+
+@case("id bigint", r"current_date\(\)")
+def recent_only(df):
+    return {"out": df.withColumn("age", F.datediff(F.current_date(), "at")).where("age < 9999").select("id")}
+
+
+@case("id bigint, noise double", r"uniform\(\)|rand\(\)")
+def noise(df):
+    return {"out": df.select("id", F.expr("cast(uniform(0, 10) as double) as noise"))}
+
+
+@case("id bigint, key bigint", r"monotonically_increasing_id\(\)")
+def surrogate_key(df):
+    return {"out": df.withColumn("key", F.monotonically_increasing_id())}
+
+
+@case("id bigint, loaded_at timestamp", AGAIN)
+def python_clock(df):
+    return {"out": df.select("id", F.lit(datetime.now(UTC)).alias("loaded_at"))}
+
+
+@case("id bigint, day date", AGAIN)
+def python_date(df):
+    return {"out": df.select("id", F.lit(date.today()).alias("day"))}
+
+
+@case(AMOUNTS, OTHER_RECORDS)
+def filled_with_the_collected_mean(df):
+    return {"out": df.fillna({"amount": df.agg(F.avg("amount")).first()[0] or 0})}
+
+
+@F.pandas_udf("double")
+def standardized(values: pd.Series) -> pd.Series:
+    return (values - values.mean()) / values.std()
+
+
+@case(AMOUNTS, OTHER_RECORDS)
+def pandas_udf_with_a_mean(df):
+    return {"out": df.select("id", standardized("amount").alias("amount"))}
+
+
+@case("id bigint, token string", AGAIN)
+def udf_with_a_uuid(df):
+    return {"out": df.select("id", F.udf(lambda: str(uuid.uuid4()), "string")().alias("token"))}
+
+
+def twice(reference):
+    return reference.union(reference)
+
+
+@case(Accumulate("out", key="name string", sum="id bigint"), REPEATS)
+def doubled_total(df):
+    return {"out": df.join(twice(countries(df)), "country").select("name", "id")}
+
+
+@case(Accumulate("out", key="title string", sum="qty int"), REPEATS)
+def doubled_total_of_lines(df):
+    return {"out": df.select(F.inline("items")).join(twice(products(df)), "sku").select("title", "qty")}
+
+
+@case("id bigint, tag string", REPEATS)
+def doubled_before_explode(df):
+    return {"out": df.join(twice(countries(df)), "country").select("id", F.explode("tags").alias("tag"))}
+
+
+@case(Upsert("out", key="id bigint", columns="name string, at timestamp", order="at"), REPEATS)
+def arbitrary_match(df):
+    return {"out": df.join(twice(countries(df)), "country").select("id", "name", "at")}
+
+
+def as_frame(table):
+    return table.select([*RECORD, "id", "kind", "amount"]).to_pandas()
+
+
+@case(AMOUNTS, OTHER_RECORDS)
+def pandas_drop_duplicates(table: pa.Table):
+    return {"out": pa.Table.from_pandas(as_frame(table).drop_duplicates("id", keep="last"))}
+
+
+@case(AMOUNTS, OTHER_RECORDS)
+def pandas_forward_fill(table: pa.Table):
+    return {"out": pa.Table.from_pandas(as_frame(table).ffill())}
+
+
+@case(AMOUNTS, OTHER_RECORDS)
+def pandas_payments_without_refunds(table: pa.Table):
+    frame = as_frame(table)
+    refunded = frame.id.isin(frame.id[frame.kind == "refund"])
+    return {"out": pa.Table.from_pandas(frame[(frame.kind == "payment") & ~refunded])}
+
+
+@case("id bigint, day date", AGAIN)
+def arrow_date(table: pa.Table):
+    return {"out": table.append_column("day", pa.array([date.today()] * table.num_rows, pa.date32()))}
+
+
+@case(AMOUNTS, AGAIN)
+def arrow_sample(table: pa.Table):
+    return {"out": table.filter(pa.array([random.random() < 0.5 for _ in range(table.num_rows)]))}
