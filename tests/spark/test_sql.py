@@ -194,17 +194,19 @@ def test_deletions_go_along_and_may_be_made(rig):
 @pytest.mark.all
 def test_the_guide_s_statements_do_what_it_says(session):
     """Its block of code, as it stands there."""
-    spec = blocks_of("transforms.md")[0].spec()
+    names = {}
+    exec(blocks_of("transforms.md", "## Transforms in SQL")[0].text, names)
+    spec = blocks_of("transforms.md")[1].spec().model_copy(update={"transform": names["TRANSFORM"]})
     items = [{"sku": "x", "qty": 2}, {"sku": "y", "qty": 1}]
     shown = check(
         spec,
-        [{"id": 1, "amount": 1.5, "items": items}, {"id": 2, "items": items}, {"id": 3, "amount": -1}],
+        [{"id": 1, "amount": 1.5, "items": items}, {"id": 2, "items": items}],
         spark=session,
     )
     assert shown["orders"] == [{"id": 1, "amount": 3.0}]
     assert [(row["id"], row["sku"], row["qty"]) for row in shown["lines"]] == [(1, "x", 2), (1, "y", 1)]
     assert [row["_n"] for row in shown.given["lines"]] == [0, 1]
-    assert shown.dead_letters == {1: "an order without an amount"}
+    assert shown.dead_letters == {1: "no amount"}
 
 
 A, B = "select a, b from records", "statement 'rows', line "

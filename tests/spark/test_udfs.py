@@ -174,7 +174,7 @@ def test_spark_submit(project, loaded, rig, tmp_path, monkeypatch):
 @pytest.mark.all
 def test_the_guides_example(session, tmp_path, monkeypatch):
     guide = (CHECKOUT / "docs/guides/transforms.md").read_text()
-    (tmp_path / "udf_guide.py").write_text(re.search(r"### Use a UDF.*?```.*?\n(.*?)```", guide, re.DOTALL)[1])
+    (tmp_path / "udf_guide.py").write_text(re.search(r"## Use a UDF.*?```.*?\n(.*?)```", guide, re.DOTALL)[1])
     monkeypatch.syspath_prepend(tmp_path)
     columns = "sku string, amount double"
     spec = spec_of("orders", "udf_guide:transform", columns, [Append("orders", columns=columns)])
