@@ -35,6 +35,7 @@ from ratchet.errors import (
     TransformError,
     UnknownTopic,
 )
+from ratchet.spark.udfs.values import UdfError
 from ratchet.values.own_code import Frame, frames_of, is_of_library, listed, own_frames, package_of, place
 from ratchet.values.withheld import named, place_of
 
@@ -119,6 +120,9 @@ def explained(where: str, transform: str, check_topic: Callable[[], None], priva
                     f"{where}: lost the Spark server, an executor or the connection: {told}; the slice can be retried"
                 ) from error
             why = f"{transform} raised {told}" if _is_of_python(error, package) else f"the job failed: {told}"
+            kind, message = _last_raised(error) if isinstance(error, PythonException) else ("", "")
+            if kind == f"{UdfError.__module__}.{UdfError.__name__}":
+                why = message
         else:
             told = named(error, package) if private else f"{type(error).__name__}: {error}{_place(error, package)}"
             why = f"{transform} raised {told}"

@@ -11,7 +11,7 @@ import inspect
 import sys
 import traceback
 from collections.abc import Callable, Sequence
-from functools import cache, partial, update_wrapper, wraps
+from functools import cache, update_wrapper, wraps
 from importlib import import_module
 from importlib.abc import Loader
 from importlib.machinery import ModuleSpec, PathFinder
@@ -33,7 +33,6 @@ class DeferredUdf:
         update_wrapper(self, function, updated=())
         self.func, self.deterministic = function, True
         self._decorator, self._args, self._options = decorator, args, options
-        self._may_use_arrow = bool(options.get("useArrow")) or _has_session()
 
     @property
     def has_type_string(self) -> bool:
@@ -52,14 +51,7 @@ class DeferredUdf:
         return getattr(self._create(), name)
 
     def _create(self) -> Any:
-        from pyspark.util import PythonEvalType
-
-        create = partial(_ORIGINALS[self._decorator], self.func, *self._args, **self._options)
-        udf = create()
-        # PySpark defaults to pickled values for a UDF that is declared without a session.
-        # Arrow converts some results differently, so a replay of unchanged code would change rows.
-        if udf.evalType == PythonEvalType.SQL_ARROW_BATCHED_UDF and not self._may_use_arrow:
-            udf = create(useArrow=False)
+        udf = _ORIGINALS[self._decorator](self.func, *self._args, **self._options)
         return udf if self.deterministic else udf.asNondeterministic()
 
 
@@ -96,14 +88,6 @@ def _deferring(name: str) -> Callable[..., Any]:
         return decorate
 
     return declare
-
-
-def _has_session() -> bool:
-    from pyspark.sql import SparkSession
-
-    # Importing the Connect client would be slow.
-    connect = getattr(sys.modules.get("pyspark.sql.connect.session"), "SparkSession", None)
-    return bool(vars(SparkSession)["_instantiatedSession"] or (connect and connect.getActiveSession()))
 
 
 def _is_importing() -> bool:

@@ -25,6 +25,8 @@ PATCHES = {
     "pyspark.sql.connect.expressions:PythonUDF.to_plan": sender._hook_connect.__wrapped__,
     "pyspark.sql.connect.plan:PythonUDTF.to_plan": sender._hook_connect.__wrapped__,
     "pyspark.sql.connect.plan:PythonDataSource": sender._hook_connect.__wrapped__,
+    "pyspark.sql.udf:UserDefinedFunction._create_judf": lambda: sender.send_with_application([]),
+    "pyspark.sql.connect.expressions:CommonInlineUserDefinedFunction.to_plan_udf": sender._hook_connect.__wrapped__,
     "pyspark.sql.connect.plan:LogicalPlan._nextPlanId": lambda: engine._open_session("", "p", iter([])),
     "pyspark.daemon:worker": workers._defer_hangups,
     **{

@@ -2,7 +2,7 @@
 
 Spark pickles functions by name. Its own `addArtifacts` and `addPyFile` cannot replace a module that a worker has
 imported, and on a server with shared workers they would affect every session. PySpark has no hook for pickling, so this
-module wraps the methods that do it.
+module wraps the methods that do it. The same sessions get the wrappers of `ratchet.spark.udfs`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import pickle
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import cache
 from typing import Any, cast
 from weakref import WeakKeyDictionary
@@ -24,6 +24,8 @@ from pyspark.sql import SparkSession
 from ratchet import patches
 from ratchet.spark.shipping.importer import label_of
 from ratchet.spark.shipping.snapshot import Package, digests, modules_for, packages_of
+from ratchet.spark.shipping.unpickling import Call
+from ratchet.spark.udfs import hooks
 from ratchet.spark.version_check import library_check
 from ratchet.spec.pipeline import Pipeline
 
@@ -58,7 +60,7 @@ def sending_in_test(session: SparkSession, spec: Pipeline) -> Iterator[None]:
 
     def wrap(command: bytes) -> bytes:
         shipped = wrapper(packages_of(modules_for(spec)), preview=False)(command)
-        return cloudpickle.dumps(_Call(load, (shipped, command, cloudpickle.dumps(library_check()))))
+        return cloudpickle.dumps(Call(load, (shipped, command, cloudpickle.dumps(library_check()))))
 
     with ExitStack() as stack:
         if not hasattr(session, "session_id"):
@@ -80,8 +82,11 @@ def _hook_classic(wrap: Wrap) -> Callable[[], None]:
     # The module uses this name only for functions, and another one for rows.
     module = importlib.import_module("pyspark.core.rdd")
     previous = patches.original(module, "CloudPickleSerializer")
+    undo = ExitStack()
+    undo.callback(hooks.hook_classic())
     patches.replace(module, "CloudPickleSerializer", Serializer)
-    return lambda: patches.replace(module, "CloudPickleSerializer", previous)
+    undo.callback(patches.replace, module, "CloudPickleSerializer", previous)
+    return undo.close
 
 
 def wrapper(packages: Sequence[Package], *, preview: bool) -> Wrap:
@@ -100,18 +105,7 @@ def wrapper(packages: Sequence[Package], *, preview: bool) -> Wrap:
         IMPORTER.activate(label, packed, preview=preview)
         return load_function(command)
 
-    return lambda command: cloudpickle.dumps(_Call(load, (label, packed, command)))
-
-
-@dataclass(frozen=True)
-class _Call:
-    """Unpickles as the function's result."""
-
-    function: Callable[..., object]
-    arguments: tuple[bytes, ...]
-
-    def __reduce__(self) -> tuple[Callable[..., object], tuple[bytes, ...]]:
-        return self.function, self.arguments
+    return lambda command: cloudpickle.dumps(Call(load, (label, packed, command)))
 
 
 @cache
@@ -121,7 +115,9 @@ def _hook_connect() -> None:
     classes = (expressions, "PythonUDF"), (plan, "PythonUDTF"), (plan, "PythonDataSource")
     # Find all targets first, so that a retry after a failure wraps none of them twice.
     kinds = [patches.original(module, name) for module, name in classes]
-    for kind, to_plan in [(kind, patches.original(kind, "to_plan")) for kind in kinds]:
+    methods = [(kind, patches.original(kind, "to_plan")) for kind in kinds]
+    hooks.hook_connect(_CLIENTS.__contains__)
+    for kind, to_plan in methods:
         patches.replace(kind, "to_plan", _wrapping(to_plan))
 
 

@@ -4,11 +4,24 @@ from __future__ import annotations
 
 import os
 import pickle
+from collections.abc import Callable
+from dataclasses import dataclass
 
 from ratchet.spec.reference import needs_spark
 from ratchet.spec.udfs import defer_udfs
 
 CONNECT_MODE = "SPARK_CONNECT_MODE_ENABLED"
+
+
+@dataclass(frozen=True)
+class Call:
+    """Unpickles as the function's result."""
+
+    function: Callable[..., object]
+    arguments: tuple[object, ...]
+
+    def __reduce__(self) -> tuple[Callable[..., object], tuple[object, ...]]:
+        return self.function, self.arguments
 
 
 def load_function(command: bytes) -> object:
