@@ -37,6 +37,7 @@ def draft_of(init, monkeypatch):
 def test_explode_example(draft_of, session, records):
     draft = draft_of(records)
     file = draft.layout.transforms / "t.py"
+    assert not re.search(r"\b_(partition|offset|n|deleted|record)\b", file.read_text())
     sink = re.search(r"# (Append.*)", file.read_text())[1]
     file.write_text(re.sub(r"# (?=\S+ = )", "", file.read_text()))
     spec = Block("python", "", draft.text.replace("sinks=[", f"sinks=[{sink}")).spec()

@@ -13,19 +13,16 @@ _COMMENT = "    # "
 
 def dataframe_transform(spec: Pipeline) -> str:
     """Return the source code of a pass-through transform, with a commented example of an explode."""
-    metadata = ["_partition", "_offset", "_n", *["_deleted"] * spec.source.deletes]
     lines = [
         "from pyspark.sql import DataFrame",
         "",
-        "# Keep these columns in every select, because they trace each row to its record.",
-        _assignment("METADATA", metadata),
         _assignment("COLUMNS", [column.name for column in spec.source.columns]),
         "",
         "",
         "def transform(records: DataFrame) -> dict[str, DataFrame]:",
         f'    """Turn records into sink rows. Try it with `ratchet preview {spec.name}`."""',
         "    # Batch boundaries vary, so leave groupBy to an Accumulate sink, and dropDuplicates to a First sink.",
-        f'    outputs = {{"{spec.name}": records.select(*METADATA, *COLUMNS)}}',
+        f'    outputs = {{"{spec.name}": records.select(*COLUMNS)}}',
         *(_COMMENT + line for line in _explode_example(spec)),
         "    return outputs",
     ]
@@ -40,13 +37,8 @@ def _explode_example(spec: Pipeline) -> Iterator[str]:
     arrays = ((column.name, column.type.element) for column in spec.source.columns if isinstance(column.type, Array))
     name, element = next(arrays, ("ARRAY_COLUMN", None))
     sink = f"{spec.name}_items"
-    yield "Rows from the same record need different numbers in _n. For one row per array element:"
-    yield f'items = records.selectExpr(*METADATA, "posexplode(`{name}`) as (position, item)")'
-    number = 'items["position"]'
-    if spec.source.value.may_give_several_rows:
-        yield "The format has already numbered each record's rows, so this leaves room for 10,000 elements per row."
-        number = f'items["_n"] * 10_000 + {number}'
-    yield f'outputs["{sink}"] = items.withColumn("_n", {number})'
+    yield "For one row per array element:"
+    yield f'outputs["{sink}"] = records.selectExpr("explode(`{name}`) as item")'
     # An Append cannot apply deletions.
     if element is None or spec.source.deletes:
         yield "Each output needs a sink of the same name in the spec."
