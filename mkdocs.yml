@@ -48,7 +48,7 @@ nav:
   - Guides:
       - guides/pipelines.md
       - guides/transforms.md
-      - guides/structured-streaming.md
+      - guides/porting.md
       - guides/totals.md
       - guides/backfill.md
       - guides/event-time.md
@@ -56,7 +56,6 @@ nav:
       - guides/formats.md
       - guides/debezium.md
       - guides/starting-offsets.md
-      - guides/kafka-connect.md
       - Destinations:
           - guides/destinations.md
           - guides/destinations/postgresql.md

@@ -3,6 +3,14 @@
 Row N of the input becomes offset N of a single partition, so a rerun continues at the topic's end. Each record has a
 digest of all rows so far, which reveals a changed input. Kafka transactions are avoided, because their commit markers
 would put today's timestamp among the old ones.
+
+Let the script create the topic, which needs one partition, retention.ms=-1 and no other producer. Records have no keys.
+The --time column can hold timestamps, dates, ISO 8601 texts or numbers, and a value without a zone counts as UTC.
+Times are published as text, so pass --unit for each column that the pipeline declares as timestamp(millis) or similar.
+
+A Parquet folder is sorted in memory. Each record has the columns of all files, and those in folder names such as
+shop=007. The folder of a Delta Lake, Iceberg or Hudi table or of Spark's streaming file sink is refused, because it
+also holds deleted or uncommitted rows. Export its current rows to plain Parquet first.
 """
 
 # The stubs that pyright bundles for kafka-python are outdated.
@@ -266,7 +274,7 @@ def _unit(text: str) -> tuple[str, str]:
 
 
 def main(arguments: list[str] | None = None) -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("topic")
     source = parser.add_mutually_exclusive_group(required=True)
     source.add_argument("--parquet", help="a file or folder")

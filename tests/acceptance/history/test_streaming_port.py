@@ -8,7 +8,6 @@ from importlib.metadata import distribution
 from uuid import uuid4
 
 import pandas as pd
-import psycopg
 import pytest
 
 from ratchet.spark.engine import connect_session
@@ -19,7 +18,7 @@ from .test_flights import read_flights
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
 
-PAGE = "structured-streaming.md"
+PAGE = "porting.md"
 STOP = {"airport": "EWR", "at": "2013-01-02T15:00:00Z", "delay": 99}
 BAD_RECORDS = [
     '{"id": -1, "stops": [',
@@ -50,7 +49,9 @@ select airport, hour, count(*), sum(delayed), sum(windy), count(distinct carrier
 from ({stops}) group by airport, hour
 """
 STOPS = "select id, airport, extract(epoch from hour), carrier, delay, delayed, windy from stops"
-HOURLY = "select airport, extract(epoch from hour), flights, delayed, windy, carriers, avg_delay::float8 from hourly"
+HOURLY = """
+select airport, extract(epoch from hour), flights, delayed_sum, windy_sum, carrier_distinct, delay_avg from hourly
+"""
 
 
 @pytest.fixture(scope="module")
@@ -105,7 +106,8 @@ def batch_job(spark, folder, records, threshold):
 
 def test_load_and_backfill(project, spark, flights, folder):
     traffic = project("traffic")
-    _, spec, transform, view, *_ = blocks_of(PAGE, replacements={"/data": str(folder)})
+    _, spec, transform, *_ = blocks_of(PAGE, replacements={"/data": str(folder)})
+    assert not re.search(r"\b_(partition|offset|n|deleted|record)\b", transform.text)
     late = flights[::50].assign(sent=pd.Timestamp("2013-01-10", tz="UTC"))
     punctual = flights.drop(late.index)
     first = list(records_of(pd.concat([punctual, punctual[::40]]).sort_values("sent")))
@@ -128,8 +130,6 @@ def test_load_and_backfill(project, spark, flights, folder):
     traffic.publish(first)
     traffic.deploy(traffic=spec.text)
     traffic.ratchet("validate")
-    with psycopg.connect(traffic.stack.ledger_url) as conn:
-        conn.execute(view.text)
     loaded = batch_job(spark, folder, first, threshold=16)
     traffic.load("stops", loaded[0].total())
     check(loaded)

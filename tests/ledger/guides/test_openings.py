@@ -18,7 +18,7 @@ from .example import GUIDES, blocks_of, opening
 PAGES = sorted(str(path.relative_to(GUIDES)) for path in GUIDES.rglob("*.md"))
 DELIVERING = ("destinations", "direct-writes")
 """These pages show the rows in a destination, so tests/ledger/destinations/test_guides.py runs them."""
-PORT = "structured-streaming.md"
+PORT = "porting.md"
 DBT = "dbt.md"
 """tests/dbt runs this page."""
 
