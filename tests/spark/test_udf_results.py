@@ -296,7 +296,8 @@ def test_utc(spark, job):
         hours = rows.mapInPandas(lambda frames: (each[["seconds"]].map(local) for each in frames), "seconds string")
         assert hours.first()[0] == "2026-03-02 02"
     # Other work in the session keeps the machine's zone, also in the same workers and with the same UDFs.
-    assert [rows.select(shown("at")).first()[0] for shown, _ in plain] == ["2026-03-01 21"] * 2
+    assert rows.select(plain[0][0]("at")).first()[0] == "2026-03-01 21"
+    assert rows.select(F.udf(local, useArrow=True)("seconds")).first()[0] == "2026-03-01 21"
 
 
 def test_legacy_conversion_is_refused(spark, job):

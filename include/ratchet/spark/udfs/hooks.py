@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import inspect
+import operator
+import pickle
+import zlib
 from collections.abc import Callable
 from contextlib import ExitStack
 from copy import copy
+from functools import cache
 from importlib import import_module
 from typing import Any
 
@@ -60,7 +64,14 @@ def wrapped(function: Any, name: str, declared: DataType | None, kind: int) -> t
             f"ratchet cannot check the results of the UDF {name}. Use a plain, pandas or Arrow UDF with a return type."
         )
     # The worker is prepared first, because unpickling the function imports the user's module.
-    return Call(_WRAPPERS[kind], (Call(worker.prepare_worker, ()), function, declared, name)), kind
+    prepared = Call(operator.call, (_packed(worker.prepare_worker),))
+    return Call(operator.call, (_packed(_WRAPPERS[kind]), prepared, function, declared, name)), kind
+
+
+@cache
+def _packed(function: Callable[..., Any]) -> Call:
+    """Pickle a function once. That takes milliseconds, and Connect pickles each UDF again for every request."""
+    return Call(pickle.loads, (Call(zlib.decompress, (zlib.compress(cloudpickle.dumps(function)),)),))
 
 
 def hook_classic() -> Callable[[], None]:

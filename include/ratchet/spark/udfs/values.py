@@ -256,10 +256,10 @@ def _array(element: Convert) -> Convert:
 def _map(key: Convert, item: Convert) -> Convert:
     def convert(value: Any) -> dict[Any, Any]:
         # Arrow's form of a map is a list of pairs.
-        is_pairs = isinstance(value, list) and all(isinstance(each, tuple) for each in value)
-        if not is_pairs and not isinstance(value, Mapping):
+        pairs = list(value.items()) if isinstance(value, Mapping) else value
+        if not isinstance(pairs, list) or not all(isinstance(each, tuple) for each in pairs):
             raise _Loss(_MISMATCH)
-        result = {key(name): item(each) for name, each in (value if is_pairs else value.items())}
+        result = {key(name): item(each) for name, each in pairs}
         if len(result) != len(value):
             raise _Loss("Two keys are equal in that type, so return only one of them.")
         return result
