@@ -14,6 +14,7 @@ from urllib.parse import unquote, unquote_plus, urlsplit
 
 from ratchet.errors import RatchetError, SettingsError, TransformError
 from ratchet.ledger.database import iam
+from ratchet.transforms.utc import in_utc
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.masking import Masker
 
@@ -94,11 +95,12 @@ def lookup(connection: str) -> Lookup:
 
 @contextmanager
 def provided(spec: Pipeline, endpoints: Mapping[str, Endpoint]) -> Generator[None]:
-    """Make `lookup` work in the block, and mask the secrets that it has returned in the block's error."""
+    """Run a transform in the block: use UTC, make `lookup` work, and mask the lookups' secrets in its error."""
     scope = _Scope(spec, endpoints)
     previous = _SCOPE.set(scope)
     try:
-        yield
+        with in_utc():
+            yield
     except Exception as error:
         mask = scope.masker(_USED.intersection(spec.lookups))
         text = "".join(format_exception(error)) if mask.secrets else ""

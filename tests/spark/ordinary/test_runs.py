@@ -1,6 +1,8 @@
 """Jobs carry positions and refuse transforms as `ratchet.testing` does."""
 
 import json
+import time
+from datetime import UTC, datetime
 from functools import partial
 
 import pandas as pd
@@ -8,7 +10,7 @@ import pyarrow as pa
 import pytest
 from pyspark.sql import functions as F
 
-from ratchet import Accumulate, Append, Upsert
+from ratchet import Accumulate, Append, Upsert, testing
 from ratchet.errors import BatchDependent, TransformError
 from ratchet.operate.verify import recompute
 from ratchet.spark import slice as slices
@@ -152,3 +154,25 @@ def test_probe_runs_again_only_for_a_new_kind_of_batch(rig, monkeypatch):
     rig.send(topic, *numbered([999, *range(100)]), json.dumps({"a": None}).encode())
     with pytest.raises(BatchDependent, match="offset 301 another value of 'a'"):
         run(rig, spec, "with a null")
+
+
+def naive_literal(df):
+    return {SINK: df.select(F.lit(datetime(2026, 3, 2, 2)).cast("int").alias("a"), "b")}
+
+
+def naive_arrow(table: pa.Table):
+    return {SINK: table.set_column(0, "a", pa.array([int(datetime(2026, 3, 2, 2).timestamp())] * len(table), "int32"))}
+
+
+@pytest.mark.parametrize("transform", [naive_literal, naive_arrow])
+def test_naive_times_are_utc_on_every_machine(session, transform):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "America/New_York")
+        time.tzset()
+        try:
+            (row,) = testing.run(spec_of("t", transform), [{"a": 0}], spark=session)[SINK]
+            assert time.tzname == ("EST", "EDT")
+        finally:
+            patch.undo()
+            time.tzset()
+    assert row["a"] == datetime(2026, 3, 2, 2, tzinfo=UTC).timestamp()
