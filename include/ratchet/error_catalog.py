@@ -476,6 +476,18 @@ EXPLAINED = (
         ),
     ),
     Explanation(
+        errors.BatchDependent,
+        "The transform's rows for a record depend on the batch or the attempt.",
+        "The transform deduplicates, ranks, aggregates or joins across records, or uses the clock or random values, "
+        "so a retry or replay would give other rows.",
+        "the slice is rejected and nothing is committed; the pipeline halts after `max_failures` runs",
+        (
+            "Use the alternative in the message, and check the transform with `ratchet preview NAME`.",
+            "Deploy the change, run `ratchet migrate`, and run `ratchet retry NAME` if the pipeline is halted.",
+            "Correct earlier results with `ratchet replay NAME --stale`.",
+        ),
+    ),
+    Explanation(
         errors.DestinationUnreachable,
         "A destination is unreachable.",
         "A destination does not respond when a commit task or maintenance delivers committed rows.",

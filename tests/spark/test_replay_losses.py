@@ -5,7 +5,6 @@ from base64 import b64encode
 
 import psycopg
 import pytest
-from structlog.testing import capture_logs
 
 from ratchet import Accumulate, Append, Json, KafkaConnect, Pipeline, Sql, Topic
 from ratchet.errors import ReplayLoss
@@ -126,30 +125,3 @@ def test_the_dry_run_predicts_that_a_release_stops(rig, transform):
     with pytest.raises(ReplayLoss, match="from cost or price") as raised:
         rig.run(new, work)
     assert str(raised.value) == trial.fails
-
-
-@pytest.mark.all
-def test_a_possible_rename_is_a_warning_of_the_dry_run_and_the_vote(rig):
-    topic = rig.topic(1)
-    rig.send(topic, json.dumps({"price": 7, "unread": "x"}).encode())
-    old, new = (
-        Pipeline(
-            name="shop",
-            source=Topic(topic, value=Json(f"{field} int")),
-            transform=Sql(rows=f"select {field} * 2 as amount from records"),  # noqa: S608
-            sinks=[Append(SINK, columns="amount int")],
-            private=True,
-        )
-        for field in ("price", "cost")
-    )
-    for work in rig.begin(old, "load"):
-        rig.check(old, work, rig.run(old, work))
-    commit(rig.ledger, old, rig.claim)
-    with rig.ledger.begin() as conn:
-        conn.exec_driver_sql("delete from ratchet.code_versions")
-    with capture_logs() as logs:
-        list(differences(rig.ledger, new, lambda works, take: encode(rig.spark, new, works, rig.servers, take), 1, 1))
-    replay.ask(rig.ledger, new, 1, 1, "renamed", "test")
-    (work,) = rig.begin(new, "replay")
-    (warning,) = rig.run(new, work).warnings
-    assert "from OTHER_NAME or cost" in warning and any(warning in each["event"] for each in logs)

@@ -126,15 +126,15 @@ from pyspark.sql.types import StringType
 text = F.udf(lambda a: a, StringType())
 
 def transform(rows):
-    return {"rows": rows.dropDuplicates(["a"]).where(text("a") == "1")}
+    return {"rows": rows.select("a").where(text("a") == "1")}
 """
 
 
 @pytest.mark.all
-def test_preview_warns(project, loaded, spark_connect):
+def test_preview_filters_by_a_udf(project, loaded, spark_connect):
     command = sys.executable, "-m", "ratchet", "preview", "p", "--partition=0", "--offset=0"
     output = project(EVERYDAY, *command, RATCHET_SPARK=spark_connect.spark, **loaded)
-    assert "rows: 1 row" in output and "WARNING: The transform uses dropDuplicates" in output
+    assert "rows: 1 row" in output
 
 
 @pytest.mark.all
