@@ -208,7 +208,7 @@ def _migrate(
     for spec in specs:
         try:
             problems = [*too_wide.get(spec.name, ())]
-            problems += () if accept_partial else added_aggregates.problems(conn, spec)
+            problems += added_aggregates.problems(conn, spec, accept_partial=accept_partial)
             with collected(problems):
                 pipeline_upgrade.check(conn, spec, servers)
             if overlap := history_overlap(conn, spec, read_line(conn, spec.name)):

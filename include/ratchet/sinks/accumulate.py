@@ -1,8 +1,9 @@
-"""Accumulate: per key exact sums, least and greatest values, and the number of rows."""
+"""Accumulate: sums, averages, minima, maxima, distinct counts and the number of rows, per key."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, ClassVar, Literal
 
 import sqlalchemy as sa
@@ -10,6 +11,7 @@ from pydantic import Field, field_validator, model_validator
 from sqlalchemy import Connection, FromClause, Table, cast, func, select
 
 from ratchet.ledger.faults import Faults
+from ratchet.sinks import averages
 from ratchet.sinks.bulk_merge import Update
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.planning import make_room
@@ -22,16 +24,16 @@ from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.source import Topic
 from ratchet.spec.sql import Sql
 from ratchet.spec.statement import RECORDS
-from ratchet.spec.types import BIGINT, Boolean, Decimal, Type, Uuid, is_scalar
+from ratchet.spec.types import BIGINT, DOUBLE, Binary, Boolean, Decimal, Type, Uuid, is_scalar
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
-PARTS = ("sum", "min", "max")
+PARTS = ("sum", "min", "max", "avg", "distinct")
 
 
 class Accumulate(Keyed, frozen=True):
-    """Per key: exact sums, least and greatest values, and the number of rows."""
+    """Keeps exact sums, averages, minimums, maximums, distinct counts and row counts per key."""
 
     has_positions: ClassVar[bool] = False
     kind: Literal["accumulate"] = "accumulate"
@@ -43,20 +45,21 @@ class Accumulate(Keyed, frozen=True):
     """Columns whose least value is kept; `x` gives `x_min`."""
     max: str | None = None
     """Columns whose greatest value is kept; `x` gives `x_max`."""
+    avg: str | None = None
+    """The integer or decimal columns to average. Column `x` produces `x_avg`, a double. Without `of`, the table also
+    has `x_sum`, and the number of values in `x_count`."""
+    distinct: str | None = None
+    """The columns whose distinct values are counted, which needs `of`. Column `x` produces `x_distinct`."""
     count: str | None = None
     """The name of the column with the number of rows."""
     of: Annotated[str, Field(min_length=1)] | None = None
-    """The name of a `First` or `Upsert` whose [current rows are totalled](../guides/totals.md#total-unique-rows), in
-    place of the records. It excludes `min` and `max`. `"records"` totals every record, as the default does, and is
-    required where records repeat the rows of a `First` or `Upsert`."""
-    _check = field_validator("key", "sum", "min", "max")(lambda ddl: ddl if ddl is None else sink_columns(ddl))
+    """The name of a `First` or `Upsert` whose [current rows are totalled](../guides/pipelines.md#keep-totals), in
+    place of the records. `"records"` totals every record, as the default does, and is required where records repeat
+    the rows of a `First` or `Upsert`."""
+    _check = field_validator("key", *PARTS)(lambda ddl: ddl if ddl is None else sink_columns(ddl))
 
     @model_validator(mode="after")
     def _is_exact(self) -> Accumulate:
-        if self.derived_from and (self.min or self.max):
-            raise ValueError(
-                f"of: a min or max cannot be updated when its row changes. Query it in a view over {self.of!r} instead"
-            )
         for name in ("key", *PARTS):
             for column in self.columns_of(name):
                 if column.floating:
@@ -74,8 +77,13 @@ class Accumulate(Keyed, frozen=True):
                         f"{name}: {column.name!r} is a {column.type}, for which PostgreSQL has no {name}; "
                         f"cast it in the transform and declare {column.name} {other}"
                     )
-                if name == "sum" and not column.exact:
-                    raise ValueError(f"sum: {column.name!r} is a {column.type}; sums need integers or decimals")
+                if name in ("min", "max") and isinstance(column.type, Binary) and self.derived_from:
+                    raise ValueError(
+                        f"{name}: {column.name!r} is a binary, for which only PostgreSQL 18 has a {name}; "
+                        f"convert it to hexadecimal in the transform and declare {column.name} string"
+                    )
+                if name in ("sum", "avg") and not column.exact:
+                    raise ValueError(f"{name}: {column.name!r} is a {column.type}; sums need integers or decimals")
         if self.count is not None and not IDENTIFIER.fullmatch(self.count):
             raise ValueError(f"count: {self.count!r} is not a legal column name")
         names = self.key_names + self.measures
@@ -88,7 +96,7 @@ class Accumulate(Keyed, frozen=True):
             if was in names:
                 raise ValueError(f"renamed: the old name {was!r} is still a column; remove that column or the entry")
         if not self.measures:
-            raise ValueError("declare at least one of sum, min, max, count")
+            raise ValueError("declare at least one of sum, min, max, avg, distinct, count")
         if len(set(names)) != len(names):
             raise ValueError(f"duplicate column name among {', '.join(names)}; rename one of the columns")
         kinds: dict[str, Type] = {}
@@ -97,7 +105,20 @@ class Accumulate(Keyed, frozen=True):
                 raise ValueError(
                     f"{column.name!r} is declared {kinds[column.name]} and {column.type}; use the same type"
                 )
+        if self.distinct and not self.derived_from:
+            raise ValueError(
+                "distinct: distinct values are counted among the rows of a First or Upsert. Name one that has this "
+                f"sink's columns in of, with the id of a row as its key: {self._example_with_parent()}"
+            )
         return self
+
+    def _example_with_parent(self) -> str:
+        parent, columns = f"{self.table[1][:40]}_rows", ", ".join(str(c) for c in self.needed if c.name != "id")
+        key = next((str(column) for column in self.needed if column.name == "id"), "id string")
+        fields = "".join(f', {name}="{value}"' for name in ("key", *PARTS, "count") if (value := getattr(self, name)))
+        return (
+            f'[First("{parent}", key="{key}", columns="{columns}"), Accumulate("{self.name}", of="{parent}"{fields})]'
+        )
 
     @property
     def derived_from(self) -> str | None:
@@ -105,8 +126,8 @@ class Accumulate(Keyed, frozen=True):
 
     @property
     def adds_up_records(self) -> bool:
-        """Whether a repeated record changes its sums or count."""
-        return bool(self.sum or self.count) and not self.derived_from
+        """Whether a repeated record changes its sums, averages or count."""
+        return bool(self.sum or self.avg or self.count) and not self.derived_from
 
     def parent_problems(
         self, sinks: Sequence[DeclaredSink], source: Topic | None = None, transform: object = None
@@ -149,18 +170,34 @@ class Accumulate(Keyed, frozen=True):
                 yield f"where {column.name!r} can be null. Declare it not null in both sinks or in neither"
 
     def columns_of(self, part: str) -> tuple[Column, ...]:
-        """The declared columns of `key`, `sum`, `min` or `max`."""
+        """The declared columns of `key` or one of `PARTS`."""
         ddl = getattr(self, part)
         return parse_columns(ddl) if ddl else ()
+
+    @property
+    def aggregates(self) -> dict[str, tuple[Column, str]]:
+        """The input column and the function of each measure but the row count, by name."""
+        pairs = [(column, part) for part in PARTS for column in self.columns_of(part)]
+        if not self.derived_from:
+            # The averages of deltas can be merged only with their sums and counts.
+            pairs += [(column, part) for column in self.columns_of("avg") for part in ("sum", "count")]
+        return {f"{column.name}_{part}": (column, part) for column, part in pairs}
+
+    def names_of(self, *parts: str) -> list[str]:
+        """Name the measures with these functions."""
+        return [name for name, (_, part) in self.aggregates.items() if part in parts]
+
+    @property
+    def counts(self) -> list[str]:
+        """The measures that are 0, and not null, without rows."""
+        return [*self.names_of("count", "distinct"), *([self.count] if self.count else [])]
 
     @property
     def named(self) -> list[str]:
         return [*super().named, *([self.count] if self.count else [])]
 
     def stored_as(self, new: str, old: str) -> dict[str, str]:
-        measures = {
-            f"{new}_{part}": f"{old}_{part}" for part in PARTS if new in {c.name for c in self.columns_of(part)}
-        }
+        measures = {name: f"{old}_{part}" for name, (column, part) in self.aggregates.items() if column.name == new}
         return measures | ({new: old} if new in (*self.key_names, self.count) else {})
 
     @property
@@ -170,8 +207,7 @@ class Accumulate(Keyed, frozen=True):
     @property
     def measures(self) -> list[str]:
         """The names of the folded columns in the table."""
-        named = [f"{c.name}_{part}" for part in PARTS for c in self.columns_of(part)]
-        return named + ([self.count] if self.count else [])
+        return [*self.aggregates, *([self.count] if self.count else [])]
 
     @property
     def needed(self) -> tuple[Column, ...]:
@@ -183,14 +219,9 @@ class Accumulate(Keyed, frozen=True):
 
     @property
     def written(self) -> tuple[Column, ...]:
-        sums = [Column(f"{c.name}_sum", _sum_type(c)) for c in self.columns_of("sum")]
-        least = [Column(f"{c.name}_min", c.type) for c in self.columns_of("min")]
-        greatest = [Column(f"{c.name}_max", c.type) for c in self.columns_of("max")]
         return (
             *self.columns_of("key"),
-            *sums,
-            *least,
-            *greatest,
+            *(Column(name, _result_type(*aggregate)) for name, aggregate in self.aggregates.items()),
             *([Column(self.count, BIGINT)] if self.count else []),
             *([] if self.key else [ALL]),
         )
@@ -215,8 +246,9 @@ class Accumulate(Keyed, frozen=True):
 
         if not self.key:
             rows = rows.append_column(ALL.name, pa.repeat(True, rows.num_rows))
-        measures = [(c.name, part, f"{c.name}_{part}") for part in PARTS for c in self.columns_of(part)]
-        return combine.accumulated(rows, self.name, self.written, self.key_names, measures, self.count)
+        measures = [(column.name, part, name) for name, (column, part) in self.aggregates.items()]
+        average = partial(averages.in_python, trim=not self.derived_from)
+        return combine.accumulated(rows, self.name, self.written, self.key_names, measures, self.count, average)
 
     def uncombined(self, rows: pa.Table) -> pa.Table:
         import pyarrow as pa
@@ -224,7 +256,8 @@ class Accumulate(Keyed, frozen=True):
         from ratchet.sinks.encoding.forms import written_type
         from ratchet.values.arrow import repeated
 
-        values = [rows[c.name] for part in ("key", *PARTS) for c in self.columns_of(part)]
+        values, counts = [rows[c.name] for c in self.columns_of("key")], self.counts
+        values += [rows[c.name].is_valid() if n in counts else rows[c.name] for n, (c, _) in self.aggregates.items()]
         values += [repeated(1, pa.int64(), rows.num_rows)] if self.count else []
         values += [] if self.key else [pa.repeat(True, rows.num_rows)]
         state = {c.name: v.cast(written_type(c.type), safe=False) for c, v in zip(self.written, values, strict=True)}
@@ -237,8 +270,11 @@ class Accumulate(Keyed, frozen=True):
         return select(*keys, *wholes, func.max(deltas.c._txid).label(TXID.name)).group_by(*keys)
 
     def merge_measure(self, measure: sa.ColumnElement) -> sa.ColumnElement:
-        """Return the sum, minimum or maximum of a measure's column."""
-        return getattr(func, self._part(measure.name))(measure)
+        """Return the aggregate that merges a measure's column. An average's table must have its sum and count."""
+        part = self._part(measure.name)
+        if part == "avg":
+            return _average(measure.name, lambda name: func.sum(measure.table.c[name]))
+        return getattr(func, part if part in ("min", "max") else "sum")(measure)
 
     def replace(self, conn: Connection, of: Delta, head: int) -> Touched:
         subtotals.discard(conn, self.delta, of.txid, of.txid)
@@ -268,19 +304,28 @@ class Accumulate(Keyed, frozen=True):
         return Check(check.what, check.checked, (*check.faults, *faults.lines))
 
     def _part(self, measure: str) -> str:
-        """Which of sum, min and max a measure is, also one that the spec has no more; a count is a sum of ones."""
+        """Return a measure's function, also if the spec no longer has it. The row count is a sum of ones."""
         ending = measure.rpartition("_")[2]
-        return ending if measure != self.count and ending in PARTS else "sum"
+        return ending if measure != self.count and ending in (*PARTS, "count") else "sum"
 
     def _update(self, new: sa.ColumnCollection, of: Delta) -> Update:
         into = self.target
         changed = {m: _join(self._part(m), into.c[m], new[m]) for m in self.measures}
+        changed |= {name: _average(name, changed.__getitem__) for name in self.names_of("avg")}
         return Update({**changed, TXID.name: new._txid})
 
 
-def _sum_type(column: Column) -> Type:
+def _result_type(column: Column, part: str) -> Type:
     """A sum needs room: bigint for integers, 38 digits for decimals; what does not fit raises, never wraps."""
-    return Decimal(38, column.type.scale) if isinstance(column.type, Decimal) else BIGINT
+    if part == "sum" and isinstance(column.type, Decimal):
+        return Decimal(38, column.type.scale)
+    return {"min": column.type, "max": column.type, "avg": DOUBLE}.get(part, BIGINT)
+
+
+def _average(name: str, merged: Callable[[str], sa.ColumnElement]) -> sa.ColumnElement:
+    # Fingerprints include the averages, so a widened scale must not change them.
+    stem = name.removesuffix("avg")
+    return averages.in_sql(merged(f"{stem}sum"), merged(f"{stem}count"), trim=True)
 
 
 def _join(part: str, old: sa.ColumnElement, new: sa.ColumnElement) -> sa.ColumnElement:

@@ -8,7 +8,8 @@ A key may come out of several tasks, and several times out of one: the fold grou
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -19,7 +20,8 @@ from ratchet.sinks.encoding.forms import written_schema
 from ratchet.spec.columns import Column
 
 Measure = tuple[str, str, str]
-"""(column, one of sum, min and max, name of the result)."""
+"""(column, function, name of the result)."""
+_FUNCTIONS = {"avg": ["sum", "count"], "distinct": ["count_distinct"]}
 _DIGITS = 38
 """What a decimal of PostgreSQL's and Arrow's 128 bits can have at most."""
 
@@ -31,19 +33,24 @@ def accumulated(
     keys: Sequence[str],
     measures: Sequence[Measure],
     count: str | None,
+    average: Callable[[Any, int], float | None],
 ) -> pa.Table:
     """One row a key with the written columns; TransformError where a sum does not fit its column."""
     columns = {f"k{i}": rows.column(name) for i, name in enumerate(keys)}
     asked: list[tuple[object, str]] = []
     for i, (name, part, _) in enumerate(measures):
         values = rows.column(name)
-        columns[f"m{i}"] = _roomy(values) if part == "sum" else values
-        asked.append((f"m{i}", part))
+        columns[f"m{i}"] = _roomy(values) if part in ("sum", "avg") else values
+        asked += [(f"m{i}", function) for function in _FUNCTIONS.get(part, [part])]
     if count:
         asked.append(([], "count_all"))
     grouped = pa.table(columns).group_by(list(columns)[: len(keys)], use_threads=False).aggregate(asked)
     given = {name: grouped.column(f"k{i}") for i, name in enumerate(keys)}
-    given |= {out: grouped.column(f"m{i}_{part}") for i, (_, part, out) in enumerate(measures)}
+    for i, (_, part, out) in enumerate(measures):
+        results = [grouped.column(f"m{i}_{function}") for function in _FUNCTIONS.get(part, [part])]
+        if part == "avg":
+            results = [pa.chunked_array([list(map(average, *(each.to_pylist() for each in results)))], pa.float64())]
+        given[out] = results[0]
     if count:
         given[count] = grouped.column("count_all")
     schema = written_schema(written)

@@ -25,8 +25,8 @@ from .test_replays import copied, delivering
 
 pytestmark = pytest.mark.slow
 CAROL = "carol@example.org"
-DERIVED = Accumulate("derived", of="latest", key="customer string not null", sum="amount int")
-OVERALL = Accumulate("overall", of="latest", sum="amount int")
+DERIVED = Accumulate("derived", of="latest", key="customer string not null", sum="amount int", max="amount int")
+OVERALL = Accumulate("overall", of="latest", sum="amount int", min="customer string", distinct="customer string")
 RECORDS = [order(1, ALICE, 1), order(2, BOB, 20), order(3, CAROL, 300)]
 
 

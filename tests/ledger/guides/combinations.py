@@ -60,6 +60,8 @@ def settings_of(name):
         "of": {"kind": Upsert, "totals.of": name},
         "min": {"totals.min": "n bigint"},
         "max": {"totals.max": "n bigint"},
+        "avg": {"totals.avg": "n bigint"},
+        "distinct": {"totals.distinct": "n bigint"},
         "several topics": {"topic.name": ["a", "b"]},
         "several rows per record": {"topic.value": Json(COLUMNS, rows="array")},
         "debezium": {"topic.value": Debezium(COLUMNS), "kind": Upsert},

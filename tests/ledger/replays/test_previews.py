@@ -34,6 +34,7 @@ SINKS = [
     Upsert("latest", key="id bigint", columns=VALUES, order="revenue"),
     Accumulate("departments", of="latest", key="day date, department string", sum=SUM, count="n"),
     Accumulate("overall", of="firsts", sum=SUM),
+    Accumulate("ranges", of="latest", key="department string", min=SUM, max=SUM, avg=SUM, distinct=SUM),
 ]
 LAYOUTS = {
     "lines": Layout(POSITION, "sold_at"),
@@ -43,6 +44,7 @@ LAYOUTS = {
     "latest": Layout(("id",), "sold_at"),
     "departments": Layout(("day", "department"), "day", ("revenue_sum", "n")),
     "overall": Layout((), None, ("revenue_sum",)),
+    "ranges": Layout(("department",), None, ("revenue_min", "revenue_max", "revenue_avg", "revenue_distinct")),
 }
 MARCH_11 = parse_period("2017-03-11", "2017-03-11", ZONE)
 slow = pytest.mark.slow

@@ -94,6 +94,10 @@ def pipelines(folder: Path) -> dict[str, dict]:
         "first": dict(sinks=[First("s", key="k bigint", columns=f"j int, {VALUES}", to=copy)], close=close),
         "first totals": dict(sinks=[First("s", key="k bigint", columns=f"j int, {VALUES}"), totals(key=KEY)]),
         "upsert": dict(source=keyed, sinks=[Upsert("s", key=KEY, columns=VALUES), totals(key=KEY)], committers=reading),
+        "value counts": dict(
+            source=keyed,
+            sinks=[Upsert("s", key=KEY, columns=VALUES), totals(key="j int", min="v bigint", distinct="customer int")],
+        ),
         "ordered": dict(sinks=[Upsert("s", key=KEY, columns=VALUES, order="v")], transform=deleting),
         "ordered copy": dict(
             sinks=[

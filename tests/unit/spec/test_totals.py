@@ -33,8 +33,11 @@ def both(records: pa.Table) -> dict[str, pa.Table]:
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
-        ({"of": "rows", "max": "amount bigint"}, "in a view over 'rows'"),
-        ({"of": "rows", "min": "amount bigint"}, "in a view over 'rows'"),
+        ({"of": "rows", "max": "amount binary"}, "declare amount string"),
+        ({"of": "rows", "avg": "shop string"}, "sums need integers or decimals"),
+        ({"of": "rows", "distinct": "amount double"}, "declare amount decimal"),
+        ({"of": "rows", "distinct": "city string"}, "no column 'city'. Add it there"),
+        ({"key": "amount_count int", "avg": "amount bigint"}, "rename one of the columns"),
         ({"of": ""}, "at least 1 character"),
         *(
             ({"of": name}, "Set of to 'rows'. To total the records instead, remove of,")
@@ -80,12 +83,41 @@ def test_advice_omits_remedies_that_would_fail(topic):
 def test_advice_to_set_of_lists_every_step():
     ids, totals = First("rows", key="id string", columns="shop string"), {"of": None, "max": "amount bigint"}
     (error,) = SpecErrors([]).of(spec(ids, TOTALS.model_copy(update=totals), transform=Sql(rows=SELECT, totals=SELECT)))
-    assert (
-        "set of=\"rows\" and remove 'totals' from the transform and move min and max to another Accumulate and "
-        "declare `amount bigint` in 'rows'," in error
-    )
+    assert "set of=\"rows\" and remove 'totals' from the transform and declare `amount bigint` in 'rows'," in error
     peak = Accumulate("peak", key="shop string", max="amount bigint")
     assert not SpecErrors([]).of(spec(FIRST, TOTALS, peak, transform=Sql(rows=SELECT, peak=SELECT)))
+
+
+@pytest.mark.parametrize("of", [None, "records"])
+@pytest.mark.parametrize("column", ["amount bigint", "id string"])
+def test_distinct_without_a_parent_shows_the_sinks_that_work(of, column):
+    with pytest.raises(SpecError, match="counted among the rows of a First or Upsert") as error:
+        Accumulate("report.totals", of=of, key="shop string", distinct=column, count="n")
+    pipeline = spec(*eval(str(error.value).rpartition("key: ")[2]))  # noqa: S307
+    records = [Record({"shop": "a", "amount": number}, key=str(number)) for number in (1, 2, 2)]
+    assert [list(row.values()) for row in testing.run(pipeline, records)["report.totals"]] == [["a", 2, 2]]
+    assert not SpecErrors([]).of(pipeline)
+
+
+def test_aggregates_in_testing():
+    parts = dict.fromkeys(("avg", "min", "max", "distinct"), "amount bigint")
+    pipeline = spec(UPSERT, Accumulate("totals", of="rows", **parts), topic={"tombstones": "delete"})
+    records = [Record({"amount": amount}, key=str(key)) for key, amount in enumerate((9, 1, 1, 4, None))]
+    assert testing.run(pipeline, [*records, Record(None, key="0")])["totals"] == [
+        {"amount_min": 1, "amount_max": 4, "amount_avg": 2.0, "amount_distinct": 2}
+    ]
+    empty = [{"amount_min": None, "amount_max": None, "amount_avg": None, "amount_distinct": 0}]
+    assert testing.run(pipeline, [])["totals"] == testing.run(pipeline, records[-1:])["totals"] == empty
+    testing.check(pipeline, records)
+
+
+def test_average_of_records_in_testing():
+    mean = Accumulate("totals", avg="amount bigint")
+    records = [Record({"amount": amount}, key="1") for amount in (1, 2, None)]
+    assert testing.check(spec(mean), records)["totals"] == [{"amount_avg": 1.5, "amount_sum": 3, "amount_count": 2}]
+    for parent in FIRST, UPSERT:
+        (error,) = SpecErrors([]).of(spec(parent, mean))
+        assert 'set of="rows"' in error
 
 
 @pytest.mark.parametrize("gate", [MaxChange("totals", 2), Condition("some", "exists (select from totals)")])

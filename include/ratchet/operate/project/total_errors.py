@@ -48,7 +48,7 @@ def duplicate_errors(spec: Pipeline) -> Iterator[str]:
         for sink in spec.sinks:
             is_covered = {column.name for column in total.needed} <= {column.name for column in sink.needed}
             is_finer = isinstance(sink, Upsert) and not set(sink.key_names) <= set(total.key_names)
-            if sink.deduplicates_by or (total.sum and is_covered and is_finer):
+            if sink.deduplicates_by or ((total.sum or total.avg) and is_covered and is_finer):
                 rows = "duplicates that {!r} drops" if sink.deduplicates_by else "versions that {!r} replaces"
                 yield (
                     f"sink {total.name!r} adds up every record, including the {rows.format(sink.name)}. To count each "
@@ -68,10 +68,7 @@ def _steps_to_total_rows(spec: Pipeline, total: Accumulate, parent: DeclaredSink
     steps = [f'set of="{prefix}{parent.name}"']
     if spec.transform is not None:
         steps.append(f"remove {total.name!r} from the transform")
-    if total.min or total.max:
-        steps.append("move min and max to another Accumulate")
     available = {(c.name, c.type, nullable) for c in parent.needed for nullable in (c.nullable, True)}
-    columns = dict.fromkeys((*total.columns_of("key"), *total.columns_of("sum")))
-    if missing := [str(c) for c in columns if (c.name, c.type, c.nullable) not in available]:
+    if missing := [str(c) for c in total.needed if (c.name, c.type, c.nullable) not in available]:
         steps.append(f"declare `{', '.join(missing)}` in {parent.name!r}")
     return " and ".join(steps)

@@ -145,7 +145,7 @@ def as_text(value: object, timezone: str) -> str | None:
 def _total(
     sink: Accumulate, before: Mapping[Any, Any], after: Mapping[Any, Any], timezone: str, is_partial: bool
 ) -> TotalImpact:
-    additive = {sink.count, *(f"{column.name}_sum" for column in sink.columns_of("sum"))}
+    additive = {*sink.counts, *sink.names_of("sum")}
     values: dict[str, TotalValue] = {}
     for name in sink.measures:
         old, new = before.get(name), after.get(name)

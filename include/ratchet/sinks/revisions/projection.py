@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from functools import partial
 
 import sqlalchemy as sa
-from sqlalchemy import ColumnElement, Connection, Table, func, select
+from sqlalchemy import Connection, Table, select
 
 from ratchet.ledger.requests import among, is_selected
 from ratchet.sinks.key_search import KeySearch, in_deltas
@@ -15,7 +15,8 @@ from ratchet.sinks.keys import count_rows, matches_in, txid_of_key
 from ratchet.sinks.planning import Query
 from ratchet.sinks.revisions.comparison import with_c_collation
 from ratchet.sinks.revisions.impact import ChangedRows, saved
-from ratchet.sinks.totals.sink import ROWS, Totals, value_count
+from ratchet.sinks.totals.difference import Difference
+from ratchet.sinks.totals.sink import ROWS, Totals
 from ratchet.sinks.types import TXID
 
 
@@ -46,25 +47,14 @@ class Projection:
 
     def changes_of(self, totals: Totals) -> ChangedRows:
         """Apply the sink's changes to one of its `of=` totals, as a commit does."""
-        terms = totals.aggregate(self._before, negate=True), totals.aggregate(self._after)
-        difference = saved(self._conn, totals, "difference", _summed(totals, *terms))
-        count_rows(self._conn, difference)
-        stored = self._stored(totals, difference).subquery()
-        groups = _summed(totals, select(difference), select(*stored.c[*difference.c.keys()])).subquery()
-        values: dict[str, ColumnElement[Any]] = dict(groups.c.items())
-        for name in (column.name for column in totals.columns_of("sum")):
-            values[f"{name}_sum"] = sa.case((groups.c[value_count(name)] > 0, groups.c[f"{name}_sum"]))
-        names = [column.name for column in totals.written]
-        after = select(*(values[name].label(name) for name in names))
-        after = after.where(groups.c[ROWS] > 0) if totals.key else after
-        return ChangedRows(self._conn, totals, select(*stored.c[*names]), after)
+        save = partial(saved, self._conn, totals)
+        difference = Difference.of(totals, self._before, negate=True) + Difference.of(totals, self._after)
+        new, names = difference.new_groups(self._conn, save), [column.name for column in totals.written]
+        changed = save("changed", new.after)
+        count_rows(self._conn, changed)
+        after = select(*changed.c[*names]).where(changed.c[ROWS] > 0 if totals.key else sa.true())
+        return ChangedRows(self._conn, totals, select(*self._stored(totals, changed).subquery().c[*names]), after)
 
     def _stored(self, sink: Keyed, keys: Table) -> Query:
         rows = KeySearch.indexed(self._conn, sink.target, sink.key_names, keys).rows(keys)
         return select(*(rows.c[column.name] for column in sink.state))
-
-
-def _summed(totals: Totals, *terms: Query) -> Query:
-    rows = sa.union_all(*terms).subquery()
-    keys = rows.c[*totals.key_names]
-    return select(*keys, *(func.sum(rows.c[name]).label(name) for name in totals.value_names)).group_by(*keys)

@@ -14,6 +14,7 @@ from ratchet.errors import IllegalMove
 from ratchet.ledger.schema import DELTA_SCHEMA, targets
 from ratchet.ledger.work import Relation
 from ratchet.sinks import catalog
+from ratchet.sinks.totals.value_counts import relation_for
 from ratchet.sinks.types import TXID
 
 TablePrivileges = dict[Relation, tuple[str, ...]]
@@ -75,9 +76,9 @@ def row_counts(conn: Connection, pipeline: str) -> dict[str, int]:
     """Count the rows of each table that `drop` would remove, including uncommitted transactions' rows."""
     counts: dict[str, int] = {}
     for row in conn.execute(sa.select(targets).where(targets.c.pipeline == pipeline)).all():
-        relation, deltas = (row.schema, row.name), (DELTA_SCHEMA, f"{row.schema}.{row.name}")
+        relation = row.schema, row.name
         tables = [relation] if row.fold["shows"] == "table" and _is_sink_relation(conn, relation, "table") else []
-        for schema, name in [*tables, *([deltas] if catalog.kind_of(conn, *deltas) else [])]:
+        for schema, name in [*tables, *_internal_tables(conn, relation)]:
             query = sa.select(sa.func.count()).select_from(sa.table(name, schema=schema))
             counts[f"{schema}.{name}"] = conn.execute(query).scalar_one()
     return counts
@@ -89,16 +90,21 @@ def drop_target(conn: Connection, row: sa.Row) -> DropResult:
         return DropResult((), (row.fold["into"],))
     removed: list[str] = []
     kept: list[str] = []
-    relation, deltas, shows = (row.schema, row.name), (DELTA_SCHEMA, f"{row.schema}.{row.name}"), row.fold["shows"]
+    relation, shows = (row.schema, row.name), row.fold["shows"]
     if shows != "own" and _is_sink_relation(conn, relation, shows):
         _drop(conn, "view" if shows == "view" else "table", relation)
         removed.append(".".join(relation))
     elif catalog.kind_of(conn, *relation):
         kept.append(".".join(relation))
-    if catalog.kind_of(conn, *deltas):
-        _drop(conn, "table", deltas)
-        removed.append(".".join(deltas))
+    for table in _internal_tables(conn, relation):
+        _drop(conn, "table", table)
+        removed.append(".".join(table))
     return DropResult(tuple(removed), tuple(kept))
+
+
+def _internal_tables(conn: Connection, sink: Relation) -> list[Relation]:
+    """Return the tables that a sink has in the delta schema."""
+    return [each for each in ((DELTA_SCHEMA, ".".join(sink)), relation_for(sink)) if catalog.kind_of(conn, *each)]
 
 
 def _drop(conn: Connection, kind: Literal["table", "view"], relation: Relation) -> None:

@@ -28,7 +28,7 @@ union select 'row-level security on ' || oid::regclass from pg_class where oid =
 """
 """The objects that affect results and that DROP would remove. A sink's own key is not among them."""
 _GRANTS = """
-select format('grant %s on %s to %s %s', privilege_type, oid::regclass,
+select format('grant %s on %s to %s %s', privilege_type, coalesce({2}::text, oid::regclass::text),
     coalesce(nullif(grantee, 0)::regrole::text, 'public'), case when is_grantable then 'with grant option' end)
 from pg_class, aclexplode(relacl) where oid = {0} and grantee <> relowner
 """
@@ -57,9 +57,16 @@ def keeping_settings(conn: Connection, sink: Sink) -> Generator[None]:
         set_full_identity(conn, sink.table)
 
 
-def _read(conn: Connection, query: LiteralString, relation: Relation) -> list[str]:
+def copy_grants(conn: Connection, source: Relation, target: Relation) -> None:
+    """Grant the privileges that roles have on one table on another."""
+    for statement in _read(conn, _GRANTS, source, sql.Identifier(*target).as_string()):
+        catalog.driver(conn).execute(statement)
+
+
+def _read(conn: Connection, query: LiteralString, relation: Relation, target: str | None = None) -> list[str]:
     # A cast to regclass would need privileges on the schema, which the role of `ratchet plan` may lack.
     oid = sql.SQL(
         "(select c.oid from pg_class c join pg_namespace n on n.oid = relnamespace where nspname = {} and relname = {})"
     ).format(*relation)
-    return [text for (text,) in catalog.driver(conn).execute(sql.SQL(query).format(oid, sql.SQL(catalog.IS_SINK_KEY)))]
+    statement = sql.SQL(query).format(oid, sql.SQL(catalog.IS_SINK_KEY), target)
+    return [text for (text,) in catalog.driver(conn).execute(statement)]

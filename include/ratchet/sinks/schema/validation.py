@@ -16,6 +16,7 @@ from ratchet.sinks import catalog
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import compatibility, merge_rules, renames
+from ratchet.sinks.totals.sink import Totals
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -29,7 +30,7 @@ def probe(conn: Connection, spec: Pipeline) -> None:
             "trigger the DAG, or wait for its next run."
         )
     for sink in all_sinks_of(spec):
-        for table in (*sink.tables, *([sink.target] if sink.is_view else [])):
+        for table in _relations(sink):
             try:
                 conn.execute(_empty_query(table))
             except ProgrammingError as error:
@@ -38,6 +39,11 @@ def probe(conn: Connection, spec: Pipeline) -> None:
                     f"sink {sink.name!r}: {problem}; no transaction was started. Run `ratchet migrate` to grant the "
                     "roles their privileges."
                 ) from error
+
+
+def _relations(sink: Sink) -> tuple[sa.Table, ...]:
+    counts = [sink.value_counts.table] if isinstance(sink, Totals) and sink.value_counts else []
+    return (*sink.tables, *([sink.target] if sink.is_view else []), *counts)
 
 
 @lru_cache(maxsize=256)
@@ -63,7 +69,7 @@ def find_mismatch(conn: Connection, spec: Pipeline) -> str | None:
     difference = merge_rules.find_difference(conn, spec) if rules else None
     if difference:
         return difference
-    needed = {sink.name: (*sink.tables, *([sink.target] if sink.is_view else [])) for sink in sinks}
+    needed = {sink.name: _relations(sink) for sink in sinks}
     existing = catalog.columns_of(conn, [catalog.relation_of(table) for tables in needed.values() for table in tables])
     for sink in sinks:
         for table in needed[sink.name]:

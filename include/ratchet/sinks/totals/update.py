@@ -16,7 +16,8 @@ from ratchet.sinks.planning import make_room, opaque
 from ratchet.sinks.port import Applied, Delta, Touched
 from ratchet.sinks.revisions.row_changes import RowChanges
 from ratchet.sinks.totals import key_log
-from ratchet.sinks.totals.sink import ROWS, Query, Totals, value_count
+from ratchet.sinks.totals.difference import Difference
+from ratchet.sinks.totals.sink import ROWS, Query, Totals
 from ratchet.sinks.types import ALL, TXID
 
 MIN_SCAN_ROWS = 1_000
@@ -51,27 +52,27 @@ class TotalsUpdate:
         """
         self._conn, self._totals, self._delta, self._number = conn, totals, delta, number
         self._temporary: list[Table] = []
-        self._corrections: FromClause | None = None
-        self._difference: Query | None = None
+        self._recompute_from: FromClause | None = None
+        self._difference: Difference | None = None
         if intact is not None or delta.truncation is not None or totals.lacks_its_row(conn):
-            self._corrections = totals.corrections(intact)
+            self._recompute_from = totals.parent.target if intact is None else intact
         elif revised or delta.rows.count:
             self._difference = self._plan(revised)
-            self._corrections = totals.corrections() if self._difference is None else None
+            self._recompute_from = totals.parent.target if self._difference is None else None
 
     def apply(self, revision: int, *, log: bool, column: DateColumn | None = None) -> Applied:
         """Write the changed groups after the parent's merge, and return the commit's record of them."""
         conn, totals, commit = self._conn, self._totals, (self._delta.txid, revision)
-        groups, search = self._corrections, KeySearch.scanning(totals.target, totals.key_names)
+        groups, search = None, KeySearch.scanning(totals.target, totals.key_names)
         if self._difference is not None:
-            difference = self._difference.cte("_difference")
-            if search.patterns is None:
-                # The search reads the difference too.
-                difference = self._save("difference", self._difference)
-                count_rows(conn, difference)
-            search = KeySearch.indexed(conn, totals.target, totals.key_names, difference)
-            stored = select(*search.rows(difference).c[*difference.c.keys()])
-            groups = select(_summed(totals, select(difference), stored)).cte("_groups")
+            new = self._difference.new_groups(conn, self._save)
+            groups, search = new.after.cte("_groups"), new.search
+            if totals.value_counts and new.recounted is not None:
+                totals.value_counts.write(conn, new.recounted)
+        elif self._recompute_from is not None:
+            groups = totals.corrections(self._recompute_from)
+            if totals.value_counts:
+                totals.value_counts.correct(conn, self._recompute_from)
         log_as = commit if log else None
         by_date = {} if groups is None else _store(conn, totals, groups, search, commit[0], log_as, column)
         changed = sum(by_date.values())
@@ -81,8 +82,8 @@ class TotalsUpdate:
         logged = {key_log.COUNT: changed + key_log.take_over(conn, totals, commit)} if log else {}
         return {"rows": changed, "columns": list(map(str, totals.declared)), **logged, **changes}
 
-    def _plan(self, revised: Touched | None) -> Query | None:
-        """Save what the merge will overwrite, and return the query for the difference, or None if a scan is cheaper."""
+    def _plan(self, revised: Touched | None) -> Difference | None:
+        """Save what the merge will overwrite, and return the difference, or None if a scan is cheaper."""
         totals, parent, txid = self._totals, self._totals.parent, self._delta.txid
         make_room(self._conn)
         overwrites = revised is not None or parent.updates_keys
@@ -98,14 +99,9 @@ class TotalsUpdate:
             rows = self._touched_rows()
         if not overwrites:
             is_new = opaque(rows.c._txid) >= txid
-            return totals.aggregate(rows).where(is_new).having(func.count() > 0)
-        before = self._save("before", totals.aggregate(rows, negate=True))
-        # The limit drops no group. It tells the planner that the unanalyzed table is small.
-        both = _summed(
-            totals, select(before).limit(None if revised else self._delta.rows.count), totals.aggregate(rows)
-        )
-        is_changed = sa.or_(*(both.c[name] != 0 for name in totals.value_names))
-        return select(both).where(is_changed)
+            return Difference.of(totals, select(rows).where(is_new).subquery())
+        before = Difference.of(totals, rows, negate=True).saved(self._save, None if revised else self._delta.rows.count)
+        return before + Difference.of(totals, rows)
 
     def _touched_rows(self) -> FromClause:
         """Select the parent's rows with the delta's keys, searching the index in key order."""
@@ -124,7 +120,8 @@ class TotalsUpdate:
         return len(self._totals.parent.key_names) == 1 and self._delta.rows.count <= _MAX_ARRAY_KEYS
 
     def _is_scan_cheaper(self, searches: float) -> bool:
-        if self._delta.rows.count < MIN_SCAN_ROWS:
+        # Comparing all value counts sorts the parent once for each counted column.
+        if self._delta.rows.count < MIN_SCAN_ROWS or self._totals.value_counts:
             return False
         quote = self._conn.dialect.identifier_preparer.format_table
         tables = {"parent": quote(self._totals.parent.target), "totals": quote(self._totals.target)}
@@ -151,16 +148,12 @@ def recompute(conn: Connection, totals: Totals, last_txid: int, *, log: bool) ->
     """Correct the totals from all rows of the parent, outside a commit, and return the number of changed groups."""
     make_room(conn)
     txid = conn.execute(select(func.max(totals.parent.target.c._txid))).scalar() or last_txid
+    if totals.value_counts:
+        totals.value_counts.correct(conn, totals.parent.target)
     if not txid:
         return conn.execute(sa.delete(totals.target)).rowcount
     search = KeySearch.scanning(totals.target, totals.key_names)
     return sum(_store(conn, totals, totals.corrections(), search, txid, key_log.MIGRATION if log else None).values())
-
-
-def _summed(totals: Totals, *terms: Query) -> FromClause:
-    rows = union_all(*terms).subquery()
-    keys = rows.c[*totals.key_names]
-    return select(*keys, *(func.sum(rows.c[n]).label(n) for n in totals.value_names)).group_by(*keys).subquery()
 
 
 def _store(
@@ -175,8 +168,6 @@ def _store(
     """Write the groups, delete the empty ones, and return the number of both by date."""
     table, keys = totals.target, totals.key_names
     values: dict[str, sa.ColumnElement] = {**dict(groups.c.items()), TXID.name: sa.literal(txid, sa.BigInteger)}
-    for name in (column.name for column in totals.columns_of("sum")):
-        values[f"{name}_sum"] = sa.case((groups.c[value_count(name)] > 0, groups.c[f"{name}_sum"]))
     stays = groups.c[ROWS] > 0 if totals.key else groups.c[ALL.name].is_(True)
     write = insert(table).from_select(list(values), select(*values.values()).where(stays))
     updates: dict[str, sa.ColumnElement] = {name: write.excluded[name] for name in totals.value_names}
