@@ -113,7 +113,7 @@ def run_records(
         if totals.parent.name in made and (kept := _merged(totals.parent, made[totals.parent.name])).num_rows:
             made[totals.name] = kept
         elif not totals.key:
-            empty[totals.name] = [{name: 0 if name == totals.count else None for name in totals.measures}]
+            empty[totals.name] = [{name: 0 if name in totals.counts else None for name in totals.measures}]
     return Result(
         {sink.name: _seen(sink, made[sink.name]) if sink.name in made else [] for sink in declared} | empty,
         {row["_offset"]: row["error"] for row in rows[DEAD_LETTERS]},
