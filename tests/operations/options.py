@@ -17,6 +17,7 @@ from ratchet.source.offsets import GroupOffsets, KnownLogs, TopicOffsets
 from ratchet.testing import Record
 
 from .choices import STEPS, _when
+from .oracle import with_extremes
 from .period_oracle import CALENDARS, LocalOracle
 from .periods import ClosingOperator
 from .recommendations import status_text
@@ -41,9 +42,11 @@ class TotalsOperator(Operator):
     def compare(self) -> None:
         super().compare()
         for name, parent in grand_totals(self.db).items():
-            amounts = [row.amount for row in self.db.sinks[parent].rows()]
-            expected = [Row(amount=sum(amounts) if amounts else None, n=len(amounts))] if self.db.commits else []
-            self._compare("grand totals", name, map(Row.of, self.query(f"select amount_sum, n from {name}")), expected)
+            rows = self.db.sinks[parent].rows()
+            total = Row(amount=sum(row.amount for row in rows) if rows else None, n=len(rows))
+            expected = [with_extremes(total, rows) if self.db.salt % 2 else total] if self.db.commits else []
+            stored = (Row.of(row)._replace(txid=None) for row in self.query(f"select * from {name}"))
+            self._compare("grand totals", name, stored, expected)
 
 
 class LocalClosingOperator(TotalsOperator, ClosingOperator):

@@ -14,7 +14,7 @@ from decimal import Decimal
 
 from tests.proof.timestamps import spans_day
 
-from .records import CUSTOMERS, ORIGINAL, RENAMED, Position, Row, canonical, coded_value, is_deletion, record
+from .records import CUSTOMERS, ORIGINAL, RENAMED, Position, Row, canonical, coded_value, is_deletion, record, rounded
 
 
 def _unless_deleted(row: Row) -> Row | None:
@@ -22,7 +22,14 @@ def _unless_deleted(row: Row) -> Row | None:
 
 
 def _total(rows: list[Row]) -> Row:
-    return Row(max(row.txid for row in rows), city=rows[0].city, amount=sum(row.amount for row in rows), n=len(rows))
+    total, txid = sum(row.amount for row in rows), max(row.txid for row in rows)
+    return Row(txid, city=rows[0].city, amount=total, n=len(rows), average=rounded(total / len(rows)))
+
+
+def with_extremes(total: Row, rows: list[Row]) -> Row:
+    """Add the aggregates that only totals with `of` declare."""
+    customers, least = {row.customer for row in rows}, min((row.amount for row in rows), default=None)
+    return total._replace(least=least, last_customer=max(customers, default=None), customers=len(customers))
 
 
 TOTALS = {"Totals of First": "First", "Totals of Upsert": "Upsert"}
@@ -281,7 +288,9 @@ class Oracle:
     def _update_totals(self, sink: Sink, txid: int) -> set[object]:
         """Group the parent's rows again, and return the keys that changed."""
         old = {row.city: row for row in sink.inputs}
-        groups = Sink("Accumulate", inputs=self.db.sinks[sink.parent].rows()).rows()
+        rows = self.db.sinks[sink.parent].rows()
+        totals = Sink("Accumulate", inputs=rows).rows()
+        groups = [with_extremes(total, [row for row in rows if row.city == total.city]) for total in totals]
         new = {row._replace(txid=old[row.city].txid if row.city in old else 0) for row in groups}
         changed = {row.city for row in new ^ set(old.values())}
         sink.inputs = sorted(row._replace(txid=max(row.txid, txid)) if row.city in changed else row for row in new)

@@ -30,6 +30,10 @@ class Row(NamedTuple):
     note: str | None = None
     n: int | None = None
     raw: str | None = None
+    average: float | None = None
+    least: Decimal | None = None
+    last_customer: str | None = None
+    customers: int | None = None
 
     @classmethod
     def of(cls, stored: Mapping[str, Any]) -> Row:
@@ -47,6 +51,10 @@ def canonical(document: str | Mapping[str, Any]) -> str:
     return json.dumps(json.loads(document) if isinstance(document, str) else document, sort_keys=True)
 
 
+def rounded(average: Any) -> float:
+    return round(float(average), 9)
+
+
 _COLUMNS = {
     "_txid": ("txid", int),
     "_partition": ("partition", int),
@@ -59,6 +67,10 @@ _COLUMNS = {
     "note": ("note", str),
     "n": ("n", int),
     "raw": ("raw", canonical),
+    "amount_avg": ("average", rounded),
+    "amount_min": ("least", Decimal),
+    "customer_max": ("last_customer", str),
+    "customer_distinct": ("customers", int),
 }
 
 

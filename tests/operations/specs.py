@@ -20,6 +20,7 @@ AUDIT = ("a test", "operator")
 """The reason and the user of every command."""
 CUSTOMER, CITY, AMOUNT = "customer string not null", "city string not null", "amount decimal(12,2)"
 COLUMNS = f"customer string, city string, {AMOUNT}"
+EXTREMES = {"min": AMOUNT, "max": "customer string", "distinct": "customer string"}
 WIDENING = "(12,2)", "(20,4)"
 EXISTING_TABLE = (
     "create table {} (customer text, city text, amount numeric(12,2), note text, route text, raw jsonb, "
@@ -37,7 +38,7 @@ SINKS: dict[str, Callable[[str, str, list[Any]], Any]] = {
         name, key=CUSTOMER, columns=f"city string, {AMOUNT}{more}", order="amount", to=to
     ),
     "First": lambda name, more, to: First(name, key=f"{CUSTOMER}, {CITY}", columns=AMOUNT + more, to=to),
-    "Accumulate": lambda name, more, to: Accumulate(name, key=CITY, sum=AMOUNT, count="n", to=to),
+    "Accumulate": lambda name, more, to: Accumulate(name, key=CITY, sum=AMOUNT, avg=AMOUNT, count="n", to=to),
 }
 """Each takes a name, added columns and destinations. A keyed kind also needs an entry in `oracle.KEYED`."""
 SINKS |= dict.fromkeys(TOTALS, SINKS["Accumulate"])
@@ -100,8 +101,8 @@ def is_wide(db: Database) -> bool:
 
 
 def _widened(part: Any) -> Any:
-    field = "sum" if isinstance(part, Accumulate) else "columns"
-    return part.model_copy(update={field: getattr(part, field).replace(*WIDENING)})
+    fields = ("sum", "avg", "min") if isinstance(part, Accumulate) else ("columns",)
+    return part.model_copy(update={name: ddl.replace(*WIDENING) for name in fields if (ddl := getattr(part, name))})
 
 
 def grand_totals(db: Database) -> dict[str, str]:
@@ -124,7 +125,7 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
             more += ", raw json" * db.variant.enriched
             sinks.append(SINKS[sink.kind](name, more, to))
             if sink.parent:
-                sinks[-1] = sinks[-1].model_copy(update={"of": sink.parent})
+                sinks[-1] = sinks[-1].model_copy(update={"of": sink.parent, **EXTREMES})
             elif sink.kind == "Accumulate":
                 # `of="records"` only states the default, so it comes and goes as sinks are added.
                 stated = {"of": "records"} if (db.salt + len(db.sinks)) % 2 else {}
@@ -132,7 +133,8 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
             elif db.totals_of(name):
                 # The key of totals with destinations cannot be null.
                 sinks[-1] = sinks[-1].model_copy(update={"columns": sinks[-1].columns.replace("city string", CITY)})
-    sinks += [Accumulate(name, of=parent, sum=AMOUNT, count="n") for name, parent in grand_totals(db).items()]
+    aggregates = {"sum": AMOUNT, "count": "n", **(EXTREMES if db.salt % 2 else {})}
+    sinks += [Accumulate(name, of=parent, **aggregates) for name, parent in grand_totals(db).items()]
     if db.salt % 3 == 1:
         sinks = [sink if sink.is_direct or sink.working.brings_table else _indexed(sink) for sink in sinks]
     function = f"{user_code.__name__}:update_balances"

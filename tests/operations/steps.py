@@ -803,12 +803,14 @@ class Operator(Deployment):
 
     def widen_store(self, name: str) -> None:
         store, kind = self.stores[name], self.kinds[name]
-        column, size = ("amount_sum", "(38,4)") if self.oracle.sink_of(name).rows()[0].n else ("amount", WIDENING[1])
-        if kind == "Table":
-            store.site.warehouse.execute(f"alter table if exists {store.name} alter {column} type numeric{size}")
-        elif kind == "SqlTable":
-            store.widen(column, size)
-        elif kind in ("DeltaLake", "Iceberg"):
+        sink = self.oracle.sink_of(name)
+        sizes = {"amount_sum": "(38,4)"} if sink.rows()[0].n else {"amount": WIDENING[1]}
+        for column, size in (sizes | ({"amount_min": WIDENING[1]} if sink.parent else {})).items():
+            if kind == "Table":
+                store.site.warehouse.execute(f"alter table if exists {store.name} alter {column} type numeric{size}")
+            elif kind == "SqlTable":
+                store.widen(column, size)
+        if kind in ("DeltaLake", "Iceberg"):
             self.clear_store(name)
         (self.attach_anew if kind.endswith(("files", "DeltaLake", "Iceberg")) else self.attach)(name)
 
