@@ -25,7 +25,6 @@ CLASSES: Mapping[type, str] = {
         "reflect arrival order across partitions. After `ratchet repartitioned`, records from the new partitioning "
         "count as later than all earlier ones."
     ),
-    Accumulate: "Keeps exact sums, minimums, maximums and row counts per key.",
     MaxDeadLetters: "Limits the share of a transaction's records that become dead letters.",
     MaxChange: (
         "Limits how far a sink's rows per record may deviate from the median of recent transactions. The first "
@@ -154,7 +153,7 @@ FIELDS: Mapping[type, Mapping[str, str]] = {
             "committed offsets, or `{partition: offset}` "
             "for all partitions (`{topic: {partition: offset}}` for several topics). The first run that reaches "
             "Kafka fixes the position. Partitions added later are read from their beginning. In a running route, "
-            '`"unread"` or offsets set the [start of new sinks](../guides/starting-offsets.md#reload-one-route).'
+            '`"unread"` or offsets set the [start of new sinks](../guides/pipelines.md#reload-one-route).'
         ),
     },
     Arrivals: {

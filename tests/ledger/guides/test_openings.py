@@ -51,10 +51,16 @@ def test_streaming_port_opening(postgres, tmp_path):
 
 
 @pytest.mark.slow
+def test_totals(postgres):
+    with opening("pipelines.md", postgres.ledger_url, heading="## Keep totals") as box:
+        assert box.verify() == []
+
+
+@pytest.mark.slow
 def test_wrong_output_fails(postgres):
     with (
         pytest.raises(AssertionError, match="the page shows"),
-        opening("totals.md", postgres.ledger_url, {"12.25": "22.25"}),
+        opening("pipelines.md", postgres.ledger_url, {"12.25": "22.25"}, heading="## Keep totals"),
     ):
         pass
 
