@@ -222,6 +222,8 @@ def kafka_properties(kafka: Stack) -> dict[str, str]:
 def _hash_once(ledger_url: str) -> None:
     """Let the owner's password be hashed once for a connection, not 4,096 times: a test makes ten and more."""
     with psycopg.connect(ledger_url) as conn:
+        if conn.info.server_version < 160000:
+            return
         conn.execute("set scram_iterations = 1")
         role = sql.Identifier(conn.info.user)
         conn.execute(sql.SQL("alter role {} password {}").format(role, sql.Literal(conn.info.password)))
