@@ -165,7 +165,7 @@ def test_a_private_pipeline_shows_places_and_no_values(rig):
 
 
 def explodes(records):
-    return {SINK: records.withColumn("a", F.explode(F.array("a", "a")))}
+    return {SINK: records.withColumn("a", F.explode(F.array("a", "a"))).withColumn("_n", F.lit(0))}
 
 
 def repeats(records: pa.Table):
@@ -200,7 +200,7 @@ def slow(*values):
         slow(repeats, "rows: 2 rows of partition 0 have a duplicate"),
         slow(rejects_twice, "dead_letters: 2 rows of partition 0 have a duplicate"),
         slow(moves, "offset 7 does not belong to this slice"),
-        slow(groups, "Keep _partition, _offset and _n in every select. Use an Accumulate"),
+        slow(groups, "aggregates across records.* an Accumulate"),
         slow(Sql(rows="select a from records", dead_letters="select 'no' as error from records"), "both a row and"),
         slow(Sql(rows="select nullif(a, 1) as a from records"), "not null"),
     ],

@@ -142,10 +142,10 @@ def _between_copies(sample: pa.Table, batch_size: int) -> pa.Table:
 
 def _difference(first: Tables, second: Tables, positions: Collection[Position]) -> _Difference | None:
     for name in sorted({*first, *second}):
-        tables = [_comparable(name, each[name], positions) if name in each else None for each in (first, second)]
-        if None not in tables and tables[0].equals(tables[1]):
+        old, new = (_comparable(name, each[name], positions) if name in each else None for each in (first, second))
+        if old is not None and new is not None and old.equals(new):
             continue
-        one, other = map(_by_record, tables)
+        one, other = _by_record(old), _by_record(new)
         for position in sorted({*one, *other}):
             if len(one[position]) != len(other[position]):
                 return _Difference(name, position, "another number of rows")

@@ -66,7 +66,7 @@ class Node:
 
     def walk(self) -> Iterator[Node]:
         """Yield each node before its inputs, and a query before its common table expressions. Stop at the records."""
-        pending = [self]
+        pending: list[Node] = [self]
         while pending:
             node = pending.pop()
             yield node
