@@ -22,20 +22,27 @@ Position = tuple[int, ...]
 
 def check_outputs(spec: Pipeline, tables: Mapping[str, pa.Table], ranges: Sequence[OffsetRange]) -> None:
     """Raise TransformError if a run would reject these rows, which are given by sink."""
-    stored: dict[str, list[Position]] = {}
     for name, rows in tables.items():
-        if not rows.num_rows:
-            continue
-        sink = sink_of(spec, name)
-        check_own(sink, rows, ranges)
-        # A run checks only the rows that remain after those with the same key are merged.
-        merged = sink.combine(canonicalize(name, rows, sink.needed, private=spec.private))
-        check_not_null(sink, merged, f"{spec.name}: ")
-        stored[name] = _positions(sink, merged)
+        if rows.num_rows:
+            sink = sink_of(spec, name)
+            check_own(sink, rows, ranges)
+            check_not_null(sink, _merged(spec, sink, rows), f"{spec.name}: ")
+    check_positions(spec, tables)
+
+
+def check_positions(spec: Pipeline, tables: Mapping[str, pa.Table]) -> None:
+    """Raise TransformError for a repeated position, or a record that is both a row and a dead letter."""
+    sinks = {name: sink_of(spec, name) for name, rows in tables.items() if rows.num_rows}
+    stored = {name: _positions(sink, _merged(spec, sink, tables[name])) for name, sink in sinks.items()}
     rejected = {position[:2] for position in stored.get(DEAD_LETTERS, ())}
     for name, positions in stored.items():
         if fault := _duplicate(positions) or (name != DEAD_LETTERS and _overlap(positions, rejected)):
             raise TransformError(f"{spec.name}: {name}: {fault}.")
+
+
+def _merged(spec: Pipeline, sink: Sink, rows: pa.Table) -> pa.Table:
+    """A run checks only the rows that remain after those with the same key are merged."""
+    return sink.combine(canonicalize(sink.name, rows, sink.needed, private=spec.private))
 
 
 def _positions(sink: Sink, rows: pa.Table) -> list[Position]:

@@ -26,6 +26,7 @@ from ratchet.sinks.writer import check_own
 from ratchet.spark.execution.intake import Intake
 from ratchet.spark.execution.record_path import RecordPath
 from ratchet.spark.execution.tally import Tally
+from ratchet.spark.output_checks import check_positions
 from ratchet.spark.servers import Servers
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -103,6 +104,8 @@ def run_records(
     ranges = [OffsetRange(name, of_line(n, 0), 0, len(given)) for n, name in enumerate(topics.names)]
     for name, table in made.items():
         check_own(sink_of(spec, name), table, ranges)
+    if probes:
+        check_positions(spec, made)
     rows = {sink.name: _rows(made[sink.name]) if sink.name in made else [] for sink in sinks_of(spec)}
     for sink in sinks_of(spec):
         if isinstance(sink, ChangeTable) and sink.name in made:

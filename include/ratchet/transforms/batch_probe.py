@@ -23,7 +23,7 @@ from ratchet.transforms.positions import Position, is_at, positions_of
 
 Function = Callable[..., Any]
 Tables = Mapping[str, pa.Table]
-_SAMPLE = 16
+_SAMPLE, _SINGLES = 16, 3
 _POSITION = ["_partition", "_offset"]
 _TOLERANCE = 1e-5
 """Numeric libraries round differently by batch size, some in single precision."""
@@ -68,18 +68,18 @@ class BatchProbe:
     apply: Callable[[Function, pa.Table], Tables]
 
     def check(self, records: pa.Table, outputs: Tables, null_columns: Collection[str]) -> None:
-        """Raise BatchDependent unless two samples of the records give the same rows as in `outputs`.
+        """Raise BatchDependent unless a sample, and a few single records, give the same rows as in `outputs`.
 
-        Only one of them can have the batch's minimum or maximum.
+        The sample may well share the batch's minimum or maximum, which a single record rarely does.
         """
-        first, second = _samples(records, outputs, null_columns)
+        first, singles = _samples(records, outputs, null_columns)
         sample, earlier = records.filter(is_at(records, first)), with_earlier_clock(self.function)
         padded = _between_copies(sample, records.num_rows)
         # A transform may reject a batch with duplicates, and then nothing is committed.
         attempts = dict.fromkeys([earlier, self.function], padded)
         self._compare(records, outputs, first, [*attempts.items(), (self.function, sample)])
-        if second:
-            self._compare(records, outputs, second, [(self.function, records.filter(is_at(records, second)))])
+        for position in singles if records.num_rows > 1 else ():
+            self._compare(records, outputs, {position}, [(self.function, records.filter(is_at(records, {position})))])
 
     def _compare(
         self, records: pa.Table, outputs: Tables, positions: set[Position], attempts: list[tuple[Function, pa.Table]]
@@ -116,20 +116,21 @@ class BatchProbe:
 
 
 def _samples(records: pa.Table, outputs: Tables, null_columns: Collection[str]) -> tuple[set[Position], set[Position]]:
-    """Choose two disjoint samples. The first prefers records without a row, and records with nulls."""
+    """Choose a sample that prefers records without a row or with nulls, and records to transform alone."""
     count, offsets = records.num_rows, records["_offset"].to_numpy()
     indexes: list[int] = []
     for name, rows in outputs.items():
         if name != DEAD_LETTERS and rows.num_rows != count:
             kept = pc.fill_null(rows["_offset"], -1).to_numpy()
             indexes += np.flatnonzero(~np.isin(offsets, kept))[-2:].tolist()
+    dropped = indexes[:1]
     for name in sorted(null_columns):
         indexes += np.flatnonzero(records[name].is_null().to_numpy())[-1:].tolist()
     size = max(1, min(count // 2, len(indexes) + _SAMPLE))
     spread = np.linspace(count - 1, 0, 2 * size).round().astype(int).tolist()
     indexes = [*dict.fromkeys([*indexes, *spread[::2], *spread[1::2]])]
     chosen = [*positions_of(records.select(_POSITION).take(indexes))]
-    return {*chosen[:size]}, {*chosen[size : size + _SAMPLE]} - {*chosen[:size]}
+    return {*chosen[:size]}, {*chosen[: len(dropped)], *chosen[size : size + _SINGLES]}
 
 
 def _between_copies(sample: pa.Table, batch_size: int) -> pa.Table:

@@ -296,3 +296,48 @@ def pandas_explode(table: pa.Table):
     frame = table.select([*RECORD, "id", "tags"]).to_pandas().explode("tags").dropna(subset="tags")
     frame["_n"] = frame.groupby(RECORD).cumcount()
     return {"out": pa.Table.from_pandas(frame, preserve_index=False)}
+
+
+@case("id bigint, amount double")
+def dropped_nulls(df):
+    return {"out": df.where("id > 0").na.drop().replace(0, -1)}
+
+
+@case("id bigint, tag string")
+def filled_then_exploded(df):
+    return {"out": df.fillna(0).withColumn("tag", F.explode("tags"))}
+
+
+@case("id bigint, qty bigint")
+def filled_then_grouped(df):
+    return grouped_within_the_record(df.fillna(0))
+
+
+@case("id bigint, tag string")
+def exploded_then_renamed(df):
+    rows = df.withColumn("tag", F.explode("tags"))
+    return {"out": rows.toDF(*(name.lower() for name in rows.columns))}
+
+
+@case(LINES)
+def exploded_then_semi_joined(df):
+    return {"out": df.select("id", F.inline("items")).join(products(df).hint("merge"), "sku", "left_semi")}
+
+
+@case("id bigint, note string")
+def literal_like_a_function(df):
+    return {"out": df.select("id", F.concat("customer", F.lit(" and other user(s)")).alias("note"))}
+
+
+@case("id bigint, is_large boolean, root double")
+def pandas_udfs_on_null_integers(df):
+    @F.pandas_udf("boolean")
+    def is_large(values: pd.Series) -> pd.Series:
+        return values > 10
+
+    @F.pandas_udf("double")
+    def root(values: pd.Series) -> pd.Series:
+        return np.sqrt(values)
+
+    whole = F.col("amount").cast("bigint")
+    return {"out": df.select("id", is_large(whole).alias("is_large"), root(whole).alias("root"))}

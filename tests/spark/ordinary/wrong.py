@@ -1,6 +1,7 @@
 """Transforms whose rows depend on the batch or the attempt."""
 
 import random
+import time
 import uuid
 from datetime import UTC, date, datetime
 
@@ -187,3 +188,43 @@ def arrow_date(table: pa.Table):
 @case(AMOUNTS, AGAIN)
 def arrow_sample(table: pa.Table):
     return {"out": table.filter(pa.array([random.random() < 0.5 for _ in range(table.num_rows)]))}
+
+
+@case(AMOUNTS, "dropDuplicates")
+def deduplicated_then_renamed(df):
+    rows = df.dropDuplicates(["id"])
+    return {"out": rows.toDF(*rows.columns)}
+
+
+@case(AMOUNTS, "dropDuplicates")
+def deduplicated_by_all_columns(df):
+    return {"out": df.dropDuplicates()}
+
+
+@case("id bigint, day date", r"current_date\(\)")
+def clock_in_a_subquery(df):
+    return {"out": df.selectExpr("id", "(select current_date()) as day")}
+
+
+@case("id bigint, day string", AGAIN)
+def formatted_clock(df):
+    return {"out": df.select("id", F.lit(time.strftime("%Y-%m-%d")).alias("day"))}
+
+
+@case("id bigint, day date", AGAIN)
+def pandas_clock(table: pa.Table):
+    return {"out": pa.Table.from_pandas(as_frame(table).assign(day=pd.Timestamp.today().date()))}
+
+
+@case(Accumulate("out", key="name string", sum="id bigint"), REPEATS)
+def doubled_before_a_checkpoint(df):
+    return {"out": df.join(twice(countries(df)), "country").localCheckpoint()}
+
+
+@case("id bigint, whole bigint", "fills nulls from other rows")
+def integers_filled_forward(df):
+    @F.pandas_udf("bigint")
+    def forward(values: pd.Series) -> pd.Series:
+        return values.ffill()
+
+    return {"out": df.select("id", forward(F.col("amount").cast("bigint")).alias("whole"))}

@@ -172,7 +172,7 @@ class FrameFunction:
 
 
 def with_txn_time(records: DataFrame, txn_time: datetime) -> DataFrame:
-    """Add the last input column, by which a plan shows where the transform begins."""
+    """Add the last input column."""
     return records.withColumn("_txn_time", F.lit(txn_time))
 
 

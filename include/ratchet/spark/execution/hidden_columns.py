@@ -30,6 +30,7 @@ from ratchet.spark.tasks import is_connect
 PATH = "_path"
 """Two numbers for each join and union that a row has passed. At a join, they identify the two rows that it paired."""
 _METADATA = ("_partition", "_offset", "_n", "_deleted", "_record")
+_INPUTS = frozenset({*_METADATA, "_timestamp", "_key", "_headers", "_txn_time"})
 _SHOWN = f"{HIDDEN}_shown"
 _FOLLOWED: ContextVar[Carrier | None] = ContextVar("followed", default=None)
 Method = Callable[..., DataFrame]
@@ -37,7 +38,7 @@ Method = Callable[..., DataFrame]
 
 @dataclass
 class Carrier:
-    """One call of a transform. `columns` are those of `records`. `follows` adds `PATH`, and enables the wrappers."""
+    """One call of a transform. `columns` are those of `records`. `follows` adds `PATH`, and enables most wrappers."""
 
     records: DataFrame
     columns: Iterable[str]
@@ -124,6 +125,19 @@ class Carrier:
         )
         return self._hidden_again(method(*branches, *options))
 
+    def unpivot(self, method: Method, frame: DataFrame, ids: Any, *arguments: Any) -> DataFrame:
+        if (shown := self._shown(frame)) is None:
+            return method(frame, ids, *arguments)
+        ids = [*(ids if isinstance(ids, list | tuple) else [ids]), *(f"{_SHOWN}{name}" for name in self.names)]
+        return self._hidden_again(method(shown, ids, *arguments))
+
+    def without_metadata(self, method: Method, frame: DataFrame, *arguments: Any) -> DataFrame:
+        """By default `dropna` would drop each record without a key or headers, and `replace` would alter positions."""
+        *options, subset = arguments
+        if subset is None and not _INPUTS.isdisjoint(frame.columns):
+            subset = [f"`{name.replace('`', '``')}`" for name in frame.columns if name not in _INPUTS]
+        return method(frame, *options, subset)
+
     def distinct(self, method: Method, frame: DataFrame, *arguments: Any) -> DataFrame:
         """Distinct keys are reference data, so a value of another type covers their hidden offset."""
         result = method(frame, *arguments)
@@ -154,6 +168,8 @@ def _wrap_methods(cls: type[DataFrame]) -> None:
         "alias": Carrier.alias,
         "join": Carrier.join,
         "crossJoin": _cross_join,
+        **dict.fromkeys(("unpivot", "melt"), Carrier.unpivot),
+        **dict.fromkeys(("dropna", "replace"), Carrier.without_metadata),
         **dict.fromkeys(("createTempView", "createOrReplaceTempView", "createOrReplaceGlobalTempView"), Carrier.view),
         **dict.fromkeys(("union", "unionByName"), Carrier.union),
         **dict.fromkeys(("distinct", "dropDuplicates", "drop_duplicates"), Carrier.distinct),
@@ -170,7 +186,7 @@ def _wrapped(method: Method, handler: Callable[..., DataFrame]) -> Method:
     @wraps(method)
     def wrapper(*args: Any, **kwargs: Any) -> DataFrame:
         carrier = _FOLLOWED.get()
-        if carrier is None or not (carrier.follows or handler is Carrier.view):
+        if carrier is None or not (carrier.follows or handler in (Carrier.view, Carrier.without_metadata)):
             return method(*args, **kwargs)
         bound = inspect.signature(method).bind(*args, **kwargs)
         bound.apply_defaults()

@@ -36,7 +36,7 @@ def check_reports(sink: str, reports: Iterable[str]) -> None:
         raise TransformError(
             f"sink {sink!r}: a join repeats the record at partition {position[0]}, offset {position[1]}. Remove the "
             "duplicate keys from the reference data. If a record should give several rows, return a different _n for "
-            "each, such as the reference row's number."
+            "each, such as the reference row's number or the index from posexplode."
         )
 
 

@@ -9,8 +9,8 @@ from ratchet.spark.plans import refusals
 from ratchet.spark.plans.tree import HIDDEN, Node, ids_in
 from ratchet.spec import functions
 
-_CALL = re.compile(r"\b(\w+)\((?![^()]*\)#)")
-"""A UDF of the same name is followed by its id."""
+_CALL = re.compile(r"\b(\w+)\((?=[-\d)]|None|\w+[#(])(?![^()]*\)#)")
+"""A plan prints strings without quotes, so the arguments must be plausible. A UDF is followed by its id."""
 _NOW = re.compile(rf"\b(?:cast|to_date|to_timestamp)\((?:{'|'.join(functions.NOW)})(?:,| as (?:date|timestamp))")
 _PLACEMENT = {"Sort", "RepartitionByExpression", "RebalancePartitions", "CollectMetrics", "ResolvedHint"}
 _PER_FILE = {name for name in functions.PLACES if name.startswith("input_file")}
@@ -46,6 +46,7 @@ def used_expressions(output: Node, ignored_if_unselected: Collection[str] = ()) 
             used = []
         else:
             used = [node.arguments]
+        needed.update(column for query in node.subqueries if used for column in query.columns)
         for expression in used:
             needed.update(ids_in(expression))
             yield node, expression

@@ -12,6 +12,8 @@ _OPERAND = r"(?:cast\()?\w+#(\d+)L?(?: as \w+\))?"
 _EQUALITY = re.compile(rf"{_OPERAND} (?:=|<=>) {_OPERAND}")
 _ITEM = re.compile(r"(?:^|(?<=[\[(])|(?<=, ))\w+#(\d+)L?(?=,|\]|$)")
 _EITHER = re.compile(r"coalesce\(([^,()]+), \1\)")
+_FILLED = re.compile(r"^coalesce\((_partition|_offset|_n|_deleted), .*\)$")
+"""`fillna` also applies to these columns, which have no nulls."""
 
 
 class Lineage:
@@ -23,14 +25,17 @@ class Lineage:
     def add(self, node: Node) -> None:
         """Record the columns that a node computes. Its inputs must have been added."""
         if node.is_source:
-            self._origins |= {number: name for name, number in ATTRIBUTE.findall(node.arguments)}
+            self.add_records(node)
             return
         for name, number in ATTRIBUTE.findall(node.arguments):
             self._origins.setdefault(number, f"?{name}")
         for alias in node.aliases:
-            origin = _EITHER.sub(r"\1", self.of(alias.expression))
+            origin = _FILLED.sub(r"\1", _EITHER.sub(r"\1", self.of(alias.expression)))
             is_name = re.fullmatch(r"\??\w+", origin) and not alias.name.startswith(HIDDEN)
             self._origins[alias.id] = origin if is_name else f"?{abs(hash((origin, alias.name.startswith(HIDDEN))))}"
+
+    def add_records(self, node: Node) -> None:
+        self._origins |= {number: name for name, number in ATTRIBUTE.findall(node.arguments)}
 
     def add_by_name(self, node: Node, inputs: Node) -> None:
         """Give the new columns of a function or a common table expression the origins of their namesakes."""

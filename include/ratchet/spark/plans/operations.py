@@ -20,6 +20,7 @@ _SHUFFLES = {"Sort", "Repartition", "RepartitionByExpression", "RebalancePartiti
 _GENERATORS = {"Generate", "Expand"}
 _FUNCTIONS = {"MapInPandas", "MapInArrow"}
 _GROUPS = {"Aggregate", "FlatMapGroupsInPandas", "FlatMapGroupsInArrow"}
+_REORDERING = {*_SHUFFLES, *_FUNCTIONS, *_GROUPS, "Window", "Deduplicate", "Distinct"}
 _REFUSED = {
     **dict.fromkeys(("GlobalLimit", "LocalLimit", "Offset", "Sample", "Tail"), refusals.LIMIT),
     **dict.fromkeys(("FlatMapCoGroupsInPandas", "FlatMapCoGroupsInArrow"), refusals.JOIN),
@@ -109,7 +110,7 @@ class _Walk:
                 return inputs[-1]
         if not any(inputs):
             return self._stored(node)
-        self.traits.assigned |= _assigned(node)
+        self.traits.assigned |= self._assigned(node)
         if node.name in ("Join", "LateralJoin"):
             return self._join(node, inputs[0], inputs[1] if node.name == "Join" else None)
         if node.name in ("Union", "Except", "Intersect"):
@@ -118,18 +119,25 @@ class _Walk:
             raise Refusal(_REFUSED.get(node.name, refusals.unknown(node.name)))
         return self._unary(node, inputs[0])
 
+    def _assigned(self, node: Node) -> set[str]:
+        if node.name in _GENERATORS | _FUNCTIONS or node.name.startswith("FlatMap"):
+            return {name for name, _ in ATTRIBUTE.findall(node.arguments.rpartition("[")[2])}
+        computed = (each for each in node.aliases if self._lineage.of_id(each.id) != each.name)
+        return {each.name for each in computed if not each.expression.startswith(HIDDEN)}
+
     def _stored(self, node: Node) -> _Rows | None:
         """Recognize records that the transform has collected or checkpointed."""
         names = {name for name, _ in ATTRIBUTE.findall(node.arguments)}
         if node.name not in ("LogicalRDD", "LocalRelation") or not names >= POSITION or "<empty>" in node.arguments:
             return None
-        self.traits.is_opaque = True
-        self._lineage.add(Node("Project", f"{node.arguments} AS _txn_time#"))
+        # Anything may have happened to them.
+        self.traits.is_opaque = self.traits.joins = self.traits.has_unmarked_join = True
+        self._lineage.add_records(node)
         return _Rows()
 
     def _unary(self, node: Node, rows: _Rows) -> _Rows:
         name, traits = node.name, self.traits
-        traits.reorders |= rows.keys is None and name in {*_SHUFFLES, *_GROUPS, "Window", "Deduplicate", "Distinct"}
+        traits.reorders |= rows.keys is None and name in _REORDERING
         if name == "Filter":
             return rows if rows.keys else self._selected(rows, node)
         if name in _FUNCTIONS:
@@ -169,6 +177,9 @@ class _Walk:
     def _distinct(self, node: Node, rows: _Rows) -> _Rows:
         columns = node.children[0].columns
         keys = ids_in(node.arguments) if node.name == "Deduplicate" else columns
+        # Without a list of columns, the metadata makes every record distinct, which is not what the author meant.
+        if {"_record", "_txn_time"} <= {*map(self._lineage.of_id, keys)}:
+            raise Refusal(refusals.DEDUPLICATION)
         if self._is_local(rows, keys):
             return rows
         if rows.keys is not None or not keys or {*keys} != {*columns}:
@@ -243,16 +254,12 @@ class _Walk:
         return rows if kind == outer else self._selected(rows, node)
 
     def _note_join(self, node: Node, kind: str) -> None:
-        if kind not in ("LeftSemi", "LeftAnti"):
+        if kind in ("LeftSemi", "LeftAnti"):
+            self.traits.reorders |= self.traits.generates
+        else:
             self.traits.joins = True
             self.traits.has_unmarked_join |= not any(f" AS {MATCH}#" in each.arguments for each in node.children)
 
 
 def _combined(operation: str, inputs: list[_Rows]) -> _Filter:
     return _Filter(f"{operation} {[sorted(each.condition for each in rows.filters) for rows in inputs]}")
-
-
-def _assigned(node: Node) -> set[str]:
-    if node.name in _GENERATORS | _FUNCTIONS or node.name.startswith("FlatMap"):
-        return {name for name, _ in ATTRIBUTE.findall(node.arguments.rpartition("[")[2])}
-    return {each.name for each in node.aliases if not each.expression.startswith(HIDDEN)}

@@ -13,7 +13,8 @@ _BATCH = "so its result depends on the batch."
 _BY_RECORD = "To work within each record, "
 DEDUPLICATION = (
     f"uses dropDuplicates or distinct on the records, {_BATCH} "
-    "Use a First sink, which removes duplicates across all transactions."
+    "Use a First sink, which removes duplicates across all transactions. "
+    f"{_BY_RECORD}list the columns, with _partition and _offset."
 )
 WINDOW = (
     f"uses a window function across records, {_BATCH} Use a First or Upsert sink for one row per key, or put the "

@@ -13,6 +13,7 @@ HIDDEN = "_ratchet"
 """The prefix of the columns that ratchet adds to a transform's plan."""
 _LINE = re.compile(r"^((?:[ :]{3})*[+:]- |)[!']?([A-Z]\w*) ?(.*)$")
 _INDENT = 3
+_SOURCE = re.compile(rf" _partition#\d+ AS {HIDDEN}_partition#")
 _ALIAS = re.compile(r" AS ((?:(?! AS )[^#])*)#(\d+)L?(?:, |\])")
 _PASSED_ON = re.compile(r"\[?(?:\w+#\d+L?, )*")
 
@@ -36,7 +37,7 @@ class Node:
     @property
     def is_source(self) -> bool:
         """Whether this node gives the records to the transform."""
-        return self.name == "Project" and " AS _txn_time#" in self.arguments
+        return self.name == "Project" and bool(_SOURCE.search(self.arguments))
 
     @property
     def is_carrier(self) -> bool:

@@ -87,10 +87,15 @@ def joined(positions: Sequence[Any], results: Sequence[Any]) -> Any:
 
 
 def with_nan(arguments: Sequence[Any]) -> list[Any] | None:
-    """Return a piece with NaN or None in place of `pd.NA`, or None if it has no such column."""
-    if not any(_is_nullable(column) for each in arguments for column in _columns(each)):
+    """Return a piece whose null integers are floats, as numpy's functions require, or None if it has none."""
+    if not any(_is_blank(column) for each in arguments for column in _columns(each)):
         return None
-    return [_changed(each, _blank) for each in arguments]
+    return [_changed(each, lambda column: column.astype(float), _is_blank) for each in arguments]
+
+
+def as_in_pyspark(arguments: Sequence[Any]) -> list[Any]:
+    """Return a whole batch in PySpark's inexact dtypes."""
+    return [_changed(each, lambda column: column.astype(object if _is_bool(column) else float)) for each in arguments]
 
 
 def _columns(argument: Any) -> list[Any]:
@@ -101,19 +106,26 @@ def _is_nullable(column: Any) -> bool:
     return isinstance(getattr(column, "array", None), pd.arrays.IntegerArray | pd.arrays.BooleanArray)
 
 
-def _changed(argument: Any, change: Callable[[Any], Any]) -> Any:
+def _is_bool(column: Any) -> bool:
+    return column.dtype.kind == "b"
+
+
+def _is_blank(column: Any) -> bool:
+    return isinstance(column, pd.Series) and column.dtype == object and len(column) > 0 and column.iloc[0] is np.nan
+
+
+def _changed(argument: Any, change: Callable[[Any], Any], applies: Callable[[Any], bool] = _is_nullable) -> Any:
     if not isinstance(argument, pd.DataFrame):
-        return change(argument) if _is_nullable(argument) else argument
+        return change(argument) if applies(argument) else argument
     frame = argument.copy(deep=False)
     for position, column in enumerate(_columns(argument)):
-        if _is_nullable(column):
+        if applies(column):
             frame.isetitem(position, change(column))
     return frame
 
 
 def _narrowed(column: Any) -> Any:
-    return column if column.hasnans else column.astype(column.dtype.numpy_dtype)
-
-
-def _blank(column: Any) -> Any:
-    return pd.Series([None] * len(column), dtype=object if column.dtype.kind == "b" else float, name=column.name)
+    """Nulls compare as they do in PySpark, but are objects, so that `fillna` keeps another column's digits."""
+    if not column.hasnans:
+        return column.astype(column.dtype.numpy_dtype)
+    return pd.Series([None if _is_bool(column) else np.nan] * len(column), dtype=object, name=column.name)

@@ -9,10 +9,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+import numpy as np
 import pandas as pd
 from pyspark.sql.types import DataType, IntegralType, StructType
 
-from ratchet.spark.udfs.arguments import exact, joined, pieces, with_nan
+from ratchet.spark.udfs.arguments import as_in_pyspark, exact, joined, pieces, with_nan
 from ratchet.spark.udfs.columns import arrow_converter, pandas_converter, table_converter
 from ratchet.spark.udfs.values import Convert, UdfError, converter
 from ratchet.spark.udfs.worker import Worker, refuse_pandas
@@ -59,6 +60,7 @@ def plain_in_arrow(worker: Worker, function: Function, declared: DataType, udf: 
 def pandas_scalar(worker: Worker, function: Function, declared: DataType, udf: str) -> Function:
     _use_pandas(worker, udf)
     convert = pandas_converter(declared, udf)
+    checked: list[str] = []
 
     def call(arguments: list[Any], names: list[str]) -> Any:
         count = len(arguments) - len(names)
@@ -69,8 +71,8 @@ def pandas_scalar(worker: Worker, function: Function, declared: DataType, udf: s
         for rows, arguments in pieces([*args, *named.values()]):
             try:
                 result = call(arguments, list(named))
-            except (TypeError, ValueError):
-                # numpy.where and `if` refuse pd.NA, and accept the NaN that PySpark would have passed.
+            except (TypeError, ValueError, AttributeError):
+                # Most of numpy refuses objects.
                 if (retry := with_nan(arguments)) is None:
                     raise
                 result = call(retry, list(named))
@@ -78,7 +80,19 @@ def pandas_scalar(worker: Worker, function: Function, declared: DataType, udf: s
                 raise UdfError(f"the UDF {udf} returned {len(result)} rows for {len(rows)}. Return one for each.")
             positions.append(rows)
             results.append(convert(result))
-        return joined(positions, results)
+        result = joined(positions, results)
+        if len(positions) > 1 and not checked and (nulls := np.asarray(result.isna())).any():
+            checked.append(udf)
+            whole = nulls
+            with suppress(Exception):
+                whole = np.asarray(call(as_in_pyspark([*args, *named.values()]), list(named)).isna())
+            # The split would hide this from ratchet's probe, and leave the nulls as they are.
+            if whole.shape == nulls.shape and (nulls & ~whole).any():
+                raise UdfError(
+                    f"the UDF {udf} fills nulls from other rows, so its result depends on the batch. Fill them from "
+                    "the same row or with a constant."
+                )
+        return result
 
     return _held(worker, wrapper, function)
 
