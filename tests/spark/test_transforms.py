@@ -10,7 +10,7 @@ import pytest
 from pyspark.sql import functions as F
 
 from ratchet import Accumulate, Append, Refused, Upsert
-from ratchet.errors import IncompleteRead, TransformError
+from ratchet.errors import TransformError
 from ratchet.sinks.checksum import row_hash
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.unit.test_checksum import COLUMNS, ROWS, VECTORS
@@ -150,16 +150,13 @@ def limited(df):
 @pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_a_limit_does_not_pass_for_a_read(rig):
-    """Spark stops reading where a limit is reached: either that is refused, or all records were read anyway."""
+    """Spark stops reading where a limit is reached, so a limit is refused."""
     topic = rig.topic()
-    rig.send(topic, *numbered(range(30_000)), b"bad")
+    rig.send(topic, *numbered(range(5)), b"bad")
     spec = spec_of(topic, limited, value="a int")
     (work,) = rig.begin(spec)
-    try:
-        vote = rig.run(spec, work)
-    except IncompleteRead:
-        return
-    assert (vote.records, vote.dead_letters) == (30_001, 1)
+    with pytest.raises(TransformError, match="uses limit"):
+        rig.run(spec, work)
 
 
 def returns_a_frame(df):
