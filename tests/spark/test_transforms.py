@@ -126,7 +126,7 @@ def nothing(df):
 
 
 def aggregated_away(df):
-    return {SINK: df.join(df.select(F.col("a").alias("x")).where("false"), F.col("a") == F.col("x"))}
+    return {SINK: df.join(df.sparkSession.range(1).where("false"), F.col("a") == F.col("id"))}
 
 
 @pytest.mark.all
@@ -180,7 +180,8 @@ def loses_a_column(df):
 
 
 def loses_the_offset(df):
-    return {SINK: df.drop("_offset")}
+    df.drop("_offset").createOrReplaceTempView("rest")
+    return {SINK: df.sparkSession.table("rest")}
 
 
 def changes_a_type(df):
@@ -314,7 +315,7 @@ FOREIGN = {
 def test_a_row_of_another_slice_is_not_combined(rig, transform, sink):
     """A sum, or a key's last row, leaves nothing behind by which the vote could tell."""
     topic = rig.topic()
-    rig.send(topic, *numbered(range(3)))
+    rig.send(topic, *(b'{"a": %d, "b": "x"}' % a for a in range(3)))
     spec = spec_of(topic, transform, sinks=[sink])
     (work,) = rig.begin(spec)
     with pytest.raises(TransformError, match=FOREIGN[transform]):
