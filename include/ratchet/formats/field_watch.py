@@ -32,7 +32,8 @@ class FieldWatch:
         self, topic: Topic, history: History, findings: Findings, envelope: Callable[[Topic], Envelope], private: bool
     ):
         self._topic, self._history, self._findings, self._envelope = topic, history, findings, envelope
-        self._is_ignored, self._private = ignored_by(topic), private
+        self._is_ignored, self._private = cache(ignored_by(topic)), private
+        self._paths = [(column, " or ".join(map(str, column.sources))) for column in topic.value.row_columns]
         self._is_suspected = False
 
     def examine(self, records: pa.RecordBatch, opened: Opened) -> None:
@@ -59,9 +60,12 @@ class FieldWatch:
             absent = start.absent if len(living) == rows.num_rows else absent
 
         suspects: list[int] = []
-        for column in self._topic.value.row_columns:
-            values = rows[column.name] if len(living) == rows.num_rows else rows[column.name].take(living)
-            for path, parent, cells, owners in self._fields(" or ".join(map(str, column.sources)), "", values, living):
+        for column, source in self._paths:
+            values = rows[column.name]
+            if not (values.null_count or values.type.num_fields or self._missing(source)):
+                continue
+            values = values if len(living) == rows.num_rows else values.take(living)
+            for path, parent, cells, owners in self._fields(source, "", values, living):
                 if path in history.optional or path in findings.lacks:
                     continue
                 if missing := self._missing(path):
