@@ -53,7 +53,7 @@ class ConnectJob:
                 run = partial(
                     run_slice, session, self._spec, self._work, self._ledger.url, self._servers, self._brokers
                 )
-                return str(process_slice(self._ledger, self._spec, self._work, run))
+                return str(process_slice(self._ledger, self._spec, self._work, run, self._servers.open))
             finally:
                 self._session = None
                 self._left.set()

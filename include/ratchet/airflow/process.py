@@ -101,6 +101,7 @@ class ProcessOperator(PipelineOperator):
         session: TaskSession | None = None,
     ) -> None:
         from ratchet.airflow.attend import attend
+        from ratchet.airflow.erasure import ErasureJob
         from ratchet.protocol import votes
         from ratchet.protocol.votes import NothingToDo
 
@@ -116,11 +117,15 @@ class ProcessOperator(PipelineOperator):
             return
         with about(work.token), log_progress(f"processing {work.token}"):
             attempt = f" (attempt {work.token.try_number})" if work.token.try_number > 1 else ""
-            log.info(
-                f"{work.token}: processing {counted(sum(map(len, work.ranges)), 'offset')} on Spark connection "
-                f"{target.connection}{attempt}: {', '.join(map(str, work.ranges))}"
-            )
-            job = prepare(target, spec, work, ledger, servers, context)
+            if work.is_erasure:
+                log.info(f"{work.token}: removing the rows of erased records, without Spark{attempt}")
+                job = ErasureJob(spec, work, ledger, servers)
+            else:
+                log.info(
+                    f"{work.token}: processing {counted(sum(map(len, work.ranges)), 'offset')} on Spark connection "
+                    f"{target.connection}{attempt}: {', '.join(map(str, work.ranges))}"
+                )
+                job = prepare(target, spec, work, ledger, servers, context)
             self._jobs.append(job)
             try:
                 self._check_alive()

@@ -44,6 +44,10 @@ def erase(
     deleted: Annotated[
         bool, typer.Option("--deleted", help="Record your own deletion from a direct sink, given as _txid=N,N.")
     ] = False,
+    whole: Annotated[
+        bool,
+        typer.Option("--whole", help="Replay a transaction if a direct sink cannot keep its other records' rows."),
+    ] = False,
 ) -> None:
     """Permanently delete a customer from the kept records and all sinks, or matching rows or a key from one sink."""
     from ratchet.operate.deletion.erase import describe_key, is_keyed, lines_of, parse_conditions
@@ -54,8 +58,10 @@ def erase(
 
     spec, why, values = load_pipeline(name), parse_reason(reason), parse_conditions(key)
     if sink == kept_records_name(spec) and not deleted:
-        _erase_records(spec, values, why, ask=not yes, dry_run=dry_run, as_json=as_json)
+        _erase_records(spec, values, why, ask=not yes, dry_run=dry_run, as_json=as_json, whole=whole)
         return
+    if whole:
+        raise typer.BadParameter(f"--whole applies only to {kept_records_name(spec)}.")
     if not (yes or dry_run):
         if not deleted and is_keyed(spec, sink):
             with ledger_of_environment() as ledger:
@@ -73,7 +79,9 @@ def erase(
     print_done(result, lines_of(result), as_json)
 
 
-def _erase_records(spec: Pipeline, key: dict[str, str], why: str, *, ask: bool, dry_run: bool, as_json: bool) -> None:
+def _erase_records(
+    spec: Pipeline, key: dict[str, str], why: str, *, ask: bool, dry_run: bool, as_json: bool, whole: bool
+) -> None:
     from ratchet.operate.deletion.erase_records import erase_records, lines_of, summarize
 
     def stop_progress() -> None:
@@ -100,6 +108,7 @@ def _erase_records(spec: Pipeline, key: dict[str, str], why: str, *, ask: bool, 
             reporter.at,
             endpoints=endpoints,
             dry_run=dry_run,
+            whole=whole,
             confirm=confirm if ask else None,
             preview=preview,
         )
@@ -109,18 +118,19 @@ def _erase_records(spec: Pipeline, key: dict[str, str], why: str, *, ask: bool, 
 
 
 def _with_effects(ledger: Ledger, spec: Pipeline, plan: Erased, erased: Mapping[int, Sequence[Position]]) -> Erased:
-    """Add the preview of the replays to a plan, or the reason why there is none."""
+    """Add the preview of the changed rows to a plan, or the reason why there is none."""
+    from ratchet.commands.replay_preview import compare
+    from ratchet.operate.replays.impact import describe
+    from ratchet.operate.replays.plan import Selection
+
     cause = "Set RATCHET_SPARK=sc://HOST:15002 to preview them"
     try:
-        if spark := optional_spark_url():
-            from ratchet.commands.replay_preview import compare
-            from ratchet.operate.replays.impact import describe
-            from ratchet.operate.replays.plan import Selection
-
-            impact = compare(ledger, spec, spark, plan.replays, Selection(), omit=erased).impact
-            failures = ["a replay would fail as shown above. Correct the cause first"] if impact.failures else []
-            heading = "the replays would make these changes, which include the removal of the customer's rows:"
-            return replace(plan, effects=(heading, *describe(impact)), problems=(*plan.problems, *failures))
+        spark = optional_spark_url() if plan.whole else None
+        if spark or not plan.whole:
+            impact = compare(ledger, spec, spark, plan.replays, Selection(), omit=erased, whole=plan.whole).impact
+            failures = ["a revision would fail as shown above. Correct the cause first"] if impact.failures else []
+            effects = "the erasure would make these changes:", *describe(impact)
+            return replace(plan, effects=effects, problems=(*plan.problems, *failures))
     except (RatchetError, ImportError) as error:
         cause = f"The preview failed: {error}"
-    return replace(plan, warnings=(*plan.warnings, f"could not check what else the replays would change. {cause}"))
+    return replace(plan, warnings=(*plan.warnings, f"could not check which rows would change. {cause}"))

@@ -94,7 +94,7 @@ def replay(
 ) -> None:
     """Process committed transactions again with the current code, and replace their results.
 
-    Select them with --from-time, --from or --stale.
+    --from-time selects the records of a period. --from and --stale select whole transactions.
     If part of a period or some stale transactions cannot be replayed, the rest is queued and the exit status is 1.
     """
     from ratchet.commands.replay_preview import preview
@@ -194,7 +194,7 @@ def _wait(ledger: Ledger, spec: Pipeline, asked: Asked, *, voided: bool) -> Aske
     with progress(f"{spec.name}: replaying", len(txids)) as reporter:
         while True:
             with ledger.snapshot() as conn:
-                state = replay_progress.progress(conn, spec, txids, asked.since)
+                state = replay_progress.progress(conn, spec, txids, asked.since, asked.period)
             if state.is_finished:
                 break
             for _ in range(shown, state.committed):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from contextlib import redirect_stdout
+from contextlib import nullcontext, redirect_stdout
 from dataclasses import asdict, replace
 from functools import partial
 
@@ -63,18 +63,19 @@ def preview(ledger: Ledger, spec: Pipeline, selection: Selection, *, as_json: bo
 def compare(
     ledger: Ledger,
     spec: Pipeline,
-    spark: str,
+    spark: str | None,
     txids: Sequence[int],
     selection: Selection,
     *,
     omit: previews.Omitted | None = None,
+    whole: Sequence[int] = (),
 ) -> previews.Preview:
-    """Reprocess the transactions on the Spark Connect server at `spark`, and show the progress."""
+    """Reprocess the transactions on the Spark Connect server at `spark`, if they need one, and show the progress."""
     with (
         progress(f"{spec.name}: previewing", len(txids)) as reporter,
         # A DataFrame transform runs in this process, and its output must not mix with the report or its JSON.
         redirect_stdout(sys.stderr),
-        previews.spark_reprocessor(spec, spark, servers(spec)) as reprocess,
+        previews.spark_reprocessor(spec, spark, servers(spec)) if spark else nullcontext(lambda *_: None) as reprocess,
     ):
         return previews.preview(
             ledger,
@@ -87,5 +88,6 @@ def compare(
             accept_loss=selection.accept_loss,
             stale=selection.stale,
             omit=omit,
+            whole=whole,
             step=reporter.step,
         )

@@ -1,11 +1,14 @@
-"""The interface through which `ratchet verify` reads a destination's rows back."""
+"""The interface through which `ratchet verify` and partial revisions read a destination's rows back."""
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Generator, Iterable, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, ClassVar
 
+from ratchet.destinations.storage.errors import summarize
+from ratchet.errors import DestinationRefused, RatchetError
 from ratchet.sinks.types import TXID
 from ratchet.spec.columns import Column
 
@@ -36,6 +39,18 @@ class Reader(ABC):
     def is_lossy(self, column: Column) -> bool:
         """Return whether the stored form of a column does not determine its values."""
         return False
+
+
+@contextmanager
+def reading(where: str, *, private: bool) -> Generator[None]:
+    """Translate the errors of a Reader. Damaged data makes client libraries raise exceptions of any class."""
+    try:
+        yield
+    except RatchetError:
+        raise
+    except Exception as error:
+        reason = summarize(getattr(error, "orig", None) or error, private).rstrip(".")
+        raise DestinationRefused(f"{where} cannot be read: {reason}. Correct the cause, and try again.") from error
 
 
 def count_batches(batches: Iterable[pa.RecordBatch]) -> Generator[tuple[int, int]]:

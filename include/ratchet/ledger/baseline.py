@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from ratchet.spec.source import Topic
 from ratchet.spec.stored_formats import from_json
+from ratchet.values.record_set import RecordSet
 
 Routes = Mapping[str, Mapping[str, Any]]
 """The stored `value`, `key` and `sinks` of a code version, by topic."""
@@ -30,6 +31,8 @@ class Commit:
 
     routes: Routes | None
     columns: Mapping[str, Mapping[str, str]]
+    records: RecordSet | None = None
+    """The slice's records that a dated replay has processed."""
 
     def source(self, topic: str, current: Topic, connections: Collection[str]) -> Topic | None:
         """Return `current` with the formats that read the topic, or None if they are unrecorded or unavailable."""
@@ -51,13 +54,25 @@ class Commit:
         return {old: new for old, new in names if old != new}
 
 
+def by_owner(commits: Sequence[Commit]) -> Iterator[tuple[RecordSet | None, RecordSet, tuple[Commit, ...]]]:
+    """Group a slice's records by their last load or replay, given the visible commits in order.
+
+    Yields the records that it processed (None for all), those that later replays did, and itself with later releases.
+    """
+    later = RecordSet()
+    for index, commit in reversed(list(enumerate(commits))):
+        if commit.records is not None or not index:
+            yield commit.records, later, (commit, *(each for each in commits[index + 1 :] if each.records is None))
+            later |= commit.records or RecordSet()
+
+
 @dataclass(frozen=True)
 class Baseline:
     commits: tuple[Commit, ...]
-    """The last load or replay, followed by its releases."""
+    """The commits that own records, oldest first."""
     drift: tuple[Mapping[str, Any], ...]
-    """The slice's schema drift in the first of these commits."""
+    """The slice's schema drift in the last load or replay of all records."""
     has_erased_records: bool = False
-    """Whether the result includes records that have been erased since."""
+    """Whether `drift` includes records that have been erased since."""
     replaced: tuple[Commit, ...] = ()
     """The other code versions since the last accepted loss. A dead letter can have a field that only they read."""

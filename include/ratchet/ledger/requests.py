@@ -8,12 +8,12 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any, Literal
 
-from sqlalchemy import BigInteger, ColumnElement, Connection, Select, func, literal, select, update
+from sqlalchemy import BigInteger, ColumnElement, Connection, RowMapping, Select, func, literal, select, update
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 
 from ratchet.errors import Fenced
 from ratchet.ledger.schema import requests
-from ratchet.ledger.times.time_range import Period
+from ratchet.ledger.times.time_range import Period, Periods, from_ranges, to_ranges, union
 from ratchet.ledger.work import Run
 
 Kind = Literal["backfill", "dates", "clear", "queue", "load"]
@@ -41,10 +41,26 @@ class Request:
     serial: bool = False
     attempt: int = 0
     ended_at: datetime | None = None
+    periods: Periods | None = None
+
+    @classmethod
+    def of(cls, row: RowMapping) -> Request:
+        values: dict[str, Any] = {**row, "periods": from_ranges(row["periods"])}
+        return cls(**values)
 
     @property
     def period(self) -> Period | None:
         return Period(self.period_start, self.period_end) if self.period_start and self.period_end else None
+
+    @property
+    def needed(self) -> Periods | None:
+        """The periods whose records must be replayed, or None for all. Any revision satisfies a batch of the queue."""
+        return (self.period,) if self.period else () if self.kind == "queue" else None
+
+    @property
+    def selected(self) -> Periods | None:
+        """The periods that its replays select. A Backfill's runs share them, to revise each transaction once."""
+        return self.period and union([self.period, *(self.periods or ())])
 
     def is_loaded(self, head: int) -> bool:
         """Whether all records that the request has to load are committed."""
@@ -72,7 +88,7 @@ def within(column: ColumnElement[int], txids: Sequence[int]) -> ColumnElement[bo
 def of_run(conn: Connection, pipeline: str, run: Run, *, before_clear: bool = False) -> Request | None:
     """Return the run's request, or its last one from before it was cleared."""
     row = conn.execute(_query(pipeline, run, before_clear)).mappings().first()
-    return None if row is None else Request(**row)
+    return None if row is None else Request.of(row)
 
 
 @lru_cache(maxsize=16)
@@ -89,7 +105,7 @@ def store(conn: Connection, request: Request) -> None:
     earlier = c.pipeline == request.pipeline, c.run_id == request.run_id, c.clear_number < request.clear_number
     conn.execute(update(requests).where(*earlier, c.ended_at.is_(None)).values(ended_at=func.clock_timestamp()))
     # A request that ended before this one was made belongs to a deleted run with the same id.
-    new = insert(requests).values(asdict(request))
+    new = insert(requests).values(asdict(request) | {"periods": to_ranges(request.periods)})
     is_obsolete = c.ended_at < new.excluded.since
     conn.execute(new.on_conflict_do_update(index_elements=requests.primary_key, set_=new.excluded, where=is_obsolete))
 
@@ -102,7 +118,7 @@ def change(conn: Connection, request: Request, **values: object) -> Request:
         raise Fenced(
             f"{request.pipeline}: the ledger no longer has the request of run {request.run_id}. Clear the run."
         )
-    return Request(**row)
+    return Request.of(row)
 
 
 def open_runs(conn: Connection, pipeline: str) -> list[str]:

@@ -13,6 +13,7 @@ from ratchet.ledger.refusals import Refusal, Skip
 from ratchet.ledger.restarts import Restart
 from ratchet.ledger.states import UNFINISHED, State
 from ratchet.ledger.times.cutoff import Cutoff
+from ratchet.ledger.times.time_range import Periods, from_ranges
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, name_of, turn_of
 
@@ -45,6 +46,11 @@ class _Row:
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:
         return {name: row[name] for name in cls.__dataclass_fields__}
+
+
+def kind_of(releases: str | None, periods: Periods | None) -> str:
+    """Name a revision's kind. The queue has at most one entry of each kind for a transaction."""
+    return "release" if releases is not None else "erasure" if periods == () else "replay"
 
 
 @dataclass(frozen=True)
@@ -171,10 +177,28 @@ class Transaction(_Row):
     imports_hash: str | None = None
     """Compare it through `protocol.versions.code_versions`."""
     fills_gaps: bool = False
+    periods: Periods | None = None
+    """Set if a revision replaces only the records of these periods and the erased ones."""
+    owners: Sequence[int] | None = None
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:
-        return {**super()._columns(row), "state": State(row["state"]), "cutoff": Cutoff.from_json(row["cutoff"])}
+        converted = {"state": State(row["state"]), "cutoff": Cutoff.from_json(row["cutoff"])}
+        return {**super()._columns(row), **converted, "periods": from_ranges(row["periods"])}
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether it processes all records of the transaction."""
+        return self.releases is None and self.periods is None
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether it is a dated replay or an erasure, which leaves the other records' results as they are."""
+        return self.periods is not None
+
+    @property
+    def is_erasure(self) -> bool:
+        return self.periods == ()
 
     def __str__(self) -> str:
         return name_of(self.txid, self.revision)
@@ -234,6 +258,16 @@ class Replay(_Row):
     late: bool = False
     accept_loss: bool = False
     fills_gaps: bool = False
+    periods: Periods | None = None
+    """As in `Transaction`."""
+
+    @classmethod
+    def _columns(cls, row: RowMapping) -> dict[str, Any]:
+        return {**super()._columns(row), "periods": from_ranges(row["periods"])}
+
+    @property
+    def kind(self) -> str:
+        return kind_of(self.releases, self.periods)
 
 
 @dataclass(frozen=True)
@@ -339,6 +373,7 @@ class SliceRow(_Row):
     event_times: Mapping[str, Any] | None = None
     sightings: list[Any] | None = None
     field_history: dict[str, Any] | None = None
+    selected: str | None = None
 
 
 @dataclass(frozen=True)

@@ -21,6 +21,7 @@ from sqlalchemy import (
     Text,
     UniqueConstraint,
     func,
+    text,
 )
 from sqlalchemy.dialects.postgresql import ARRAY, INT8MULTIRANGE, JSON, JSONB, TSTZMULTIRANGE
 
@@ -29,6 +30,8 @@ STAGE_SCHEMA = "ratchet_stage"
 DELTA_SCHEMA = "ratchet_delta"
 
 metadata = MetaData(schema=SCHEMA)
+
+_PERIODS = "the times of the records to process: null for all, and empty for an erasure"
 
 
 def _now(name: str) -> Column[datetime]:
@@ -213,6 +216,8 @@ transactions = Table(
     Column(
         "fills_gaps", Boolean, nullable=False, server_default="false", comment="the replay also fills accepted gaps"
     ),
+    Column("periods", TSTZMULTIRANGE, comment=_PERIODS),
+    Column("owners", ARRAY(Integer), comment="with periods, the revisions whose results remain"),
     CheckConstraint("num_nulls(tombstones_since, tombstones_kept) in (0, 2)", name="tombstones_have_a_term"),
     ForeignKeyConstraint(["pipeline"], ["ratchet.pipelines.pipeline"], name="transactions_pipeline"),
     CheckConstraint("txid >= 1 and epoch >= 1 and claim >= 1 and revision >= 0", name="numbers_from_one"),
@@ -318,6 +323,7 @@ slices = Table(
         JSONB(none_as_null=True),
         comment="what its records add to the pipeline's history of fields; null once committed",
     ),
+    Column("selected", Text, comment="with periods, the encoded positions of the processed records"),
     CheckConstraint("(voted_at is null) = (sinks is null)", name="a_vote_has_its_sinks"),
     comment="the cut of an epoch into jobs, and their votes",
 )
@@ -374,6 +380,23 @@ chunks = Table(
     Column("checksum", BigInteger, nullable=False, comment="the CRC-32C of data"),
     Column("data", LargeBinary, nullable=False),
     comment="encoded rows of direct Kafka sinks, kept until they are published",
+)
+
+row_chunks = Table(
+    "row_chunks",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("txid", BigInteger, primary_key=True),
+    Column("writer", BigInteger, primary_key=True),
+    Column("number", Integer, primary_key=True),
+    Column("sink", Text, nullable=False),
+    Column("revision", Integer, nullable=False),
+    Column("ranges", JSONB, nullable=False, comment="the ranges of its slice"),
+    Column("measures", ARRAY(Text), comment="the columns of an Accumulate that its rows contribute to"),
+    Column("rows", Integer, nullable=False),
+    Column("checksum", BigInteger, nullable=False, comment="the CRC-32 of data"),
+    Column("data", LargeBinary, nullable=False, comment="a Parquet file"),
+    comment="the rows of single records that the deltas of keyed sinks do not show",
 )
 
 kept_manifests = Table(
@@ -611,8 +634,8 @@ replays = Table(
     "replays",
     metadata,
     Column("pipeline", Text, primary_key=True),
-    Column("txid", BigInteger, primary_key=True),
-    Column("id", BigInteger, Identity(always=True), nullable=False, comment="the lowest waits the longest"),
+    Column("txid", BigInteger, nullable=False),
+    Column("id", BigInteger, Identity(always=True), primary_key=True, comment="the lowest waits the longest"),
     Column("who", Text, nullable=False),
     Column("reason", Text, nullable=False),
     Column("code_hash", Text, nullable=False, comment="the code of the process that asked"),
@@ -630,8 +653,16 @@ replays = Table(
     Column(
         "fills_gaps", Boolean, nullable=False, server_default="false", comment="the replay also fills accepted gaps"
     ),
+    Column("periods", TSTZMULTIRANGE, comment=_PERIODS),
     ForeignKeyConstraint(["pipeline"], ["ratchet.pipelines.pipeline"], name="replays_pipeline"),
-    UniqueConstraint("pipeline", "id", name="replays_in_order"),
+    Index(
+        "replays_one_of_each_kind",
+        "pipeline",
+        "txid",
+        text("(releases is null)"),
+        text("coalesce(isempty(periods), false)"),
+        unique=True,
+    ),
     comment="revisions that are asked for and not begun; one at a time is worked on",
 )
 
@@ -678,6 +709,7 @@ requests = Table(
     Column("serial", Boolean, nullable=False, comment="whether one task processes all of it"),
     Column("attempt", Integer, nullable=False, comment="the latest try of that task, which fences earlier ones"),
     Column("ended_at", DateTime(timezone=True)),
+    Column("periods", TSTZMULTIRANGE, comment="all dates of the run's Backfill"),
     comment="the replays and loads that a DAG run must finish before it succeeds",
 )
 

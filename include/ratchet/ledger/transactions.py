@@ -6,12 +6,15 @@ from functools import cache, lru_cache
 from typing import Any
 
 from sqlalchemy import (
+    Boolean,
     ColumnElement,
     Connection,
     Executable,
     Select,
     Update,
+    all_,
     and_,
+    any_,
     bindparam,
     func,
     literal_column,
@@ -28,6 +31,8 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import heads, pipelines, transactions
 from ratchet.ledger.states import UNFINISHED, State, predecessors
 from ratchet.ledger.work import name_of, turn_of
+
+_REPAIR = literal_column("'$.*.repair'::jsonpath")
 
 
 def lock_pipeline(conn: Connection, pipeline: str) -> Line | None:
@@ -174,7 +179,32 @@ def is_unfinished() -> ColumnElement[bool]:
 
 def is_repair_row() -> ColumnElement[bool]:
     """Return the condition that a commit only rewrote the files of direct sinks. It is null if nothing was applied."""
-    return transactions.c.applied.path_exists(literal_column("'$.*.repair'::jsonpath"))
+    return transactions.c.applied.path_exists(_REPAIR)
+
+
+def is_whole_row() -> ColumnElement[bool]:
+    """Return the condition that a load or revision processes all records of its transaction."""
+    return transactions.c.releases.is_(None) & transactions.c.periods.is_(None)
+
+
+def is_erasure_row() -> ColumnElement[bool]:
+    return func.isempty(transactions.c.periods, type_=Boolean).is_(True)
+
+
+@cache
+def is_owner(sink: str | None = None) -> ColumnElement[bool]:
+    """Return the condition that some record still has a commit's result, in general or in one sink."""
+    c, later = transactions.c, transactions.alias("later").c
+    replaces = [
+        *(later.pipeline == c.pipeline, later.txid == c.txid, later.revision > c.revision),
+        *(later.state == State.COMMITTED, later.releases.is_(None), ~later.applied.path_exists(_REPAIR)),
+        later.owners.is_(None) | (c.revision != all_(later.owners)),
+        *([] if sink is None else [later.applied.has_key(sink)]),
+    ]
+    # PostgreSQL may evaluate an EXISTS by reading all transactions once, but looks a count up for each row.
+    is_replaced = select(func.count()).where(*replaces).correlate(transactions).scalar_subquery() > 0
+    owns = c.owners.is_(None) | (c.revision == any_(c.owners))
+    return and_(c.state == State.COMMITTED, ~is_repair_row(), owns, ~is_replaced)
 
 
 def move(

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
 
 from ratchet.ledger.baseline import Baseline
 from ratchet.ledger.records.manifest import Contents, Manifest
 from ratchet.ledger.row_limits import UNCHECKED, RowLimits
+from ratchet.ledger.selection import RecordSelection
 from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import Topics, of_kafka
 from ratchet.values.field_history import History
 from ratchet.values.kept_schemas import KeptSchemas
+from ratchet.values.record_set import RecordSet
 
 PART_OFFSETS = 250_000
 """The offsets that one Spark task reads. A second task for fewer would cost more than it saves."""
@@ -162,6 +165,17 @@ class Tag:
     attempt: int
 
 
+class ChunkSum(NamedTuple):
+    """The rows and the sum of the checksums of some row chunks."""
+
+    rows: int = 0
+    checksum: int = 0
+
+    @classmethod
+    def total(cls, parts: Iterable[Sequence[int]]) -> ChunkSum:
+        return cls(*map(sum, zip(*parts, strict=True)))
+
+
 @dataclass(frozen=True)
 class SinkVote:
     """What one slice has written for one sink: the writers that count, their rows and their checksum."""
@@ -171,8 +185,10 @@ class SinkVote:
     checksum: int
     manifests: tuple[str, ...] = ()
     """For a direct sink, the name and SHA-256 of each writer's manifest."""
-    deletions: tuple[str, ...] | None = None
-    """An Upsert's `combined_deletions`, if they are recorded."""
+    chunks: ChunkSum | None = None
+    """A keyed sink's row chunks, or None if it stored none although it may need them."""
+    carried: tuple[int, int] | None = None
+    """The number and the row count of the writer that has a partial revision's unselected rows."""
 
 
 @dataclass(frozen=True)
@@ -228,6 +244,8 @@ class Vote:
     field_history: Mapping[str, object] | None = None
     """What its records add to the history of their fields, in the stored form."""
     warnings: tuple[str, ...] = ()
+    selected: RecordSet | None = None
+    """The records that a partial revision has processed. `records` counts the others too."""
 
 
 Relation = tuple[str, str]
@@ -271,6 +289,13 @@ class SliceWork:
     sink_starts: SinkOffsets = field(default_factory=dict[str, Mapping[int, int]])
     field_history: Mapping[str, History] | None = None
     """The fields of each topic's committed records, if the slice loads new ones."""
+    selection: RecordSelection | None = None
+    """Set in a partial revision."""
+
+    @property
+    def is_erasure(self) -> bool:
+        """Whether the slice processes no record, and so needs no Spark."""
+        return self.selection is not None and not self.selection.periods
 
     @property
     def reads_kafka(self) -> bool:

@@ -29,6 +29,7 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "slices": ("SELECT", "INSERT", "UPDATE"),
     "stages": ("SELECT", "INSERT", "DELETE"),
     "chunks": ("SELECT", "INSERT", "DELETE"),
+    "row_chunks": ("SELECT", "INSERT", "DELETE"),
     "kept_chunks": ("SELECT", "INSERT", "DELETE"),
     "kept_manifests": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "kept_copies": ("SELECT", "INSERT", "UPDATE", "DELETE"),
@@ -57,7 +58,7 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "alembic_version": ("SELECT",),
 }
 """What the pipelines may do with the other tables of the ledger."""
-HIDDEN_FROM_READERS = frozenset({"chunks", "kept_chunks"})
+HIDDEN_FROM_READERS = frozenset({"chunks", "kept_chunks", "row_chunks"})
 """The ledger tables that hold uncommitted rows, or fields that no sink stores."""
 RECORD_COLUMNS = ("key", "value", "headers")
 """The columns of dead letters that hold the raw record, which the reader role may not read."""

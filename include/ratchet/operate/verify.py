@@ -16,7 +16,7 @@ from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import Line, Prune, Transaction
 from ratchet.ledger.schema import ranges, sources, transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import read_line
+from ratchet.ledger.transactions import is_owner, read_line
 from ratchet.ledger.work import SliceWork, counted, name_of
 from ratchet.operate.deletion.prune import newest as newest_prune
 from ratchet.operate.delivery import undelivered_totals
@@ -24,6 +24,7 @@ from ratchet.operate.delivery.direct_sinks import transactions_named
 from ratchet.operate.delivery.skip_row import verify_skips
 from ratchet.operate.user_code import verify_committers
 from ratchet.operate.verification import omissions as verify_omissions
+from ratchet.operate.verification.chunks import verify_chunks
 from ratchet.operate.verification.direct import verify_direct
 from ratchet.operate.verification.gaps import verify_gaps
 from ratchet.operate.verification.kept import verify_kept
@@ -101,6 +102,7 @@ def verify(
             say(f"{spec.name}: {totals.name}")
             checks += [_txids(conn, totals, line, since), totals.verify_state(conn, since, last_committed(conn, line))]
         checks += verify_kept(conn, spec.name, since, say)
+        checks += verify_chunks(conn, spec, line, since)
         checks += verify_gaps(conn, spec)
         # Last, so that a delivery that was in progress has had time to finish.
         checks[place:place] = _destinations(ledger, conn, spec, line, since)
@@ -254,12 +256,14 @@ def _committed(
     of its epoch, and what it has given: {sink: (rows, checksum)} of its deltas, where single ones are still there.
     """
     c = transactions.c
-    newest_first = select(transactions).where(*are_applied(spec.name, first, last))
+    applied = are_applied(spec.name, first, last)
+    newest_first = select(transactions).where(*applied)
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
         assert line is not None, "a line that has begun stays"
         rows = Transaction.all(conn.execute(newest_first.order_by(c.txid, c.revision.desc())))
-        parts = {txid: _with_releases(of) for txid, of in groupby(rows, key=lambda row: row.txid)}
+        owners = set(map(tuple, conn.execute(select(c.txid, c.revision).where(*applied, is_owner()))))
+        parts = {txid: _results(list(of), owners) for txid, of in groupby(rows, key=lambda row: row.txid)}
         kept: dict[int, dict[str, tuple[int, int]]] = {txid: {} for txid in parts}
         for sink in sinks_of(spec):
             gone = retention.last_expired_txid(conn, spec.name, [sink.table])
@@ -271,14 +275,10 @@ def _committed(
         return [(of, work_of(conn, spec, of[-1]), kept[txid]) for txid, of in parts.items()]
 
 
-def _with_releases(newest_first: Iterator[Transaction]) -> list[Transaction]:
-    """The releases behind the newest revision that is none, and that one, which is the last."""
-    found: list[Transaction] = []
-    for row in newest_first:
-        found.append(row)
-        if row.releases is None:
-            break
-    return found
+def _results(newest_first: Sequence[Transaction], owners: set[tuple[int, ...]]) -> list[Transaction]:
+    """The commits whose results remain, back to the last load or replay of all records."""
+    whole = next(index for index, row in enumerate(newest_first) if row.is_whole)
+    return [row for row in newest_first[: whole + 1] if (row.txid, row.revision) in owners] or [newest_first[whole]]
 
 
 def _tiling(conn: Connection, line: Line, since: int, say: Say) -> Check:

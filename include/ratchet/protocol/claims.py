@@ -20,6 +20,7 @@ from ratchet.ledger.rows import Binding, Line, Transaction
 from ratchet.ledger.schema import runs, transactions
 from ratchet.ledger.states import UNFINISHED, State
 from ratchet.ledger.times.cutoff import Cutoff
+from ratchet.ledger.times.time_range import Periods, to_ranges
 from ratchet.ledger.transactions import is_newest, is_row, is_unfinished, move, read_transaction, update_row
 from ratchet.ledger.work import Claim, Run
 from ratchet.protocol.deadlines import deadline
@@ -161,6 +162,7 @@ def open_transaction(
     cutoff: Cutoff | None = None,
     accept_loss: bool = False,
     fills_gaps: bool = False,
+    periods: Periods | None = None,
 ) -> Transaction:
     """A new row of the ledger, OPEN and claimed by `run`; its plan and its cut are the caller's to store.
 
@@ -189,6 +191,7 @@ def open_transaction(
         "cutoff": cutoff and cutoff.to_json(),
         "accept_loss": accept_loss,
         "fills_gaps": fills_gaps,
+        "periods": to_ranges(periods),
         "decoder_version": DECODER_VERSION,
     }
     row = Transaction.one(_insert_transaction(conn, values=values))

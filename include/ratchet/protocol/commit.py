@@ -49,7 +49,7 @@ from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, fai
 from ratchet.protocol.gates import is_passed, judge
 from ratchet.protocol.halts import why_stopped
 from ratchet.protocol.kept import erasures
-from ratchet.protocol.revisions import repair
+from ratchet.protocol.revisions import repair, replays
 from ratchet.protocol.revisions.applied import newest_applied
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.source_changes import SourceChanges
@@ -539,10 +539,13 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         source.record()
     if not repaired and now.releases is None:
         if record_erasures.mark_replayed(conn, spec.name, row.txid):
+            replays.dequeue_erasure(conn, spec.name, row.txid)
             sink_gaps.record_missed(conn, spec, line, now)
     notify(conn, spec.name)
     released = counted(row.records or 0, "released dead letter")
     how = "replacing the previous result" if row.releases is None else f"with {released}"
+    if row.is_partial:
+        how = "removing the erased records" if row.is_erasure else "replacing the results of the period's records"
     how = f"as a repair of {', '.join(repaired)} only" if repaired else how
     how += f"; {sink_gaps.describe_skipped(spec, skipped)}" if skipped else ""
     is_complete = not (awaited or record_erasures.awaits_only_delivery(conn, spec.name))
@@ -558,12 +561,14 @@ def _check_replaceable(conn: Connection, spec: Pipeline, line: Line | None, row:
     assert line is not None, "a foreign key holds each transaction to its pipeline"
     repaired: tuple[str, ...] = ()
     try:
-        eligibility = Eligibility(conn, spec, line)
+        eligibility = Eligibility(conn, spec, line, periods=row.periods)
         if row.releases is not None:
             eligibility.check_adding(row.txid)
         else:
             eligibility.check_commit(row.txid)
             repaired = eligibility.repairs(row.txid)
+            if repaired and row.is_partial:
+                raise NotRevisable(f"{spec.name}: {row}: a committer or destination is no longer revisable")
     except NotRevisable as error:
         raise Failed from error
     newer = newest_applied(conn, spec.name, row.txid)

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from sqlalchemy import Connection, func, select, update
 
-from ratchet.ledger import steps
+from ratchet.ledger import row_chunks, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import Line
@@ -43,6 +43,7 @@ def compact(ledger: Ledger, spec: Pipeline) -> str | None:
     keyed = [sink for sink in all_sinks_of(spec) if sink.is_compacted]
     if not keyed:
         return None
+    names = {sink.name for sink in keyed}
     with ledger.begin() as conn:
         # Step 1
         line = lock_pipeline(conn, spec.name)
@@ -67,7 +68,7 @@ def compact(ledger: Ledger, spec: Pipeline) -> str | None:
     merged, fewer, started = line.merged, 0, time.monotonic()
     while merged < until:
         with progress_step(f"compacting the deltas after transaction {merged}"), ledger.begin() as conn:
-            merged, gone = _merge_some(conn, spec.name, keyed, until)
+            merged, gone = _merge_some(conn, spec.name, keyed, until, names - {sink.name for sink in keyed})
         fewer += gone
         if time.monotonic() - started > STEPS_SECONDS:
             break
@@ -80,7 +81,7 @@ def compact(ledger: Ledger, spec: Pipeline) -> str | None:
     )
 
 
-def _merge_some(conn: Connection, pipeline: str, keyed: list[Sink], until: int) -> tuple[int, int]:
+def _merge_some(conn: Connection, pipeline: str, keyed: list[Sink], until: int, unmerged: set[str]) -> tuple[int, int]:
     """(up to where deltas are merged now, how many rows went); a revision, or another compaction, is waited for."""
     lock_rows(conn, pipeline)
     after = conn.execute(select(pipelines.c.merged).where(pipelines.c.pipeline == pipeline)).scalar_one()
@@ -90,6 +91,7 @@ def _merge_some(conn: Connection, pipeline: str, keyed: list[Sink], until: int) 
     gone = sum(sink.merge(conn, after, to) for sink in keyed)
     for sink in keyed:
         exchanged.forget(conn, pipeline, sink.table, to)
+    row_chunks.discard(conn, pipeline, after + 1, to, except_sinks=unmerged)
     conn.execute(update(pipelines).where(pipelines.c.pipeline == pipeline).values(merged=to))
     return to, gone
 

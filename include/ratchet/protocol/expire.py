@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from sqlalchemy import Connection
 
-from ratchet.ledger import steps
+from ratchet.ledger import row_chunks, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_rows, read_line
 from ratchet.ledger.work import counted
@@ -57,5 +57,6 @@ def _expire_batch(conn: Connection, spec: Pipeline, sink: Sink) -> tuple[int, in
         return None
     to = min(until, step(conn, spec.name, after, until))
     rows = sink.expire(conn, after, to)
+    row_chunks.discard(conn, spec.name, after + 1, to)
     retention.record(conn, spec.name, sink.table, after, to, rows)
     return to, rows

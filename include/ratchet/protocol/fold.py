@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from ratchet.errors import Refused, StageMismatch
-from ratchet.ledger import destination_gaps, steps, writers
+from ratchet.ledger import destination_gaps, row_chunks, steps, writers
 from ratchet.ledger.database.prebuilt import NOW
 from ratchet.ledger.records import kept, record_erasures
 from ratchet.ledger.rows import Line, Transaction
@@ -20,6 +20,7 @@ from ratchet.logs import progress_step
 from ratchet.protocol.failures import first_line, refers_to_nothing, sqlstate_of
 from ratchet.protocol.kept import keeping
 from ratchet.protocol.offsets.generations import window
+from ratchet.protocol.revisions import owners
 from ratchet.protocol.revisions.applied import voted_of
 from ratchet.protocol.votes import read_votes, rows_of
 from ratchet.sinks import stage
@@ -59,6 +60,7 @@ def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> It
             f"{spec.name}: transaction {row.txid}, epoch {row.epoch}: the staged rows for {', '.join(missing)} are "
             "missing"
         )
+    replaced = owners.replaced_by(conn, row) if row.is_partial else None
     for sink in sinks:
         rows = rows_of(votes, sink.name, relations[sink.name], row.txid)
         release = None
@@ -72,14 +74,18 @@ def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> It
         awaited_as = row.revision if sink.name in awaited else None
         has_totals = any(each.derived_from == sink.name for each in spec.sinks)
         is_compared = replaces and sink.name != DEAD_LETTERS
-        committed = voted_of(conn, spec.name, sink, row.txid) if is_compared and not release else None
+        committed = (
+            voted_of(conn, spec.name, sink, row.txid) if row.is_partial or (is_compared and not release) else None
+        )
         measurement = None
         if is_compared and sink.tables:
             old_rows, old_columns = (committed.rows, committed.all_columns) if committed else (0, ())
+            if replaced is not None and not sink.key_columns:
+                old_rows = min(old_rows, len(replaced) * old_rows // max(1, row.records or 0))
             column = _recorded_dates(conn, spec, row, sink)
             measurement = Measurement.start(conn, sink, column, max(rows.count, old_rows), old_columns)
         options = private, renamed, release, awaited_as, has_totals, committed, row.records, measurement
-        yield sink, Delta(spec.name, line.topics, row.txid, rows, replaces, since, until, *options)
+        yield sink, Delta(spec.name, line.topics, row.txid, rows, replaces, since, until, *options, replaced=replaced)
 
 
 def _recorded_dates(conn: Connection, spec: Pipeline, row: Transaction, sink: Sink) -> DateColumn | None:
@@ -177,7 +183,13 @@ def decide(
         keeping.commit(conn, row, [writer for writer, table in tables.items() if table == kept.RELATION])
     except StageMismatch as error:
         raise Failed from error
+    if row.revision:
+        votes = read_votes(conn, row.pipeline, row.txid, row.epoch)
+        voted = [writer for _, _, sinks in votes for name in applied.keys() & sinks for writer in sinks[name].writers]
+        replaced = () if row.releases is not None else applied.keys()
+        row_chunks.discard_replaced(conn, row.pipeline, row.txid, row.revision, replaced, voted)
     if steps.record(conn, row):
         destination_gaps.extend_backlogs(conn, row, applied)
     detail = {"applied": applied, "seconds": round(time.monotonic() - started, 4), **details}
-    move(conn, row, State.COMMITTED, who=row.run_id, why=why, detail=detail, committed_at=NOW, applied=applied)
+    values = {"applied": applied, **({"owners": owners.remaining(conn, row)} if row.is_partial else {})}
+    move(conn, row, State.COMMITTED, who=row.run_id, why=why, detail=detail, committed_at=NOW, **values)

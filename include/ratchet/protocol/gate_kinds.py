@@ -34,7 +34,7 @@ Answer = dict[str, object]
 class Prepared:
     """What a gate is asked about: a prepared epoch, and which rows its votes name.
 
-    Of a release `records` are those of its transaction, and `before` has how many rows of it stay: {sink: rows}.
+    Of a release or a dated replay, `records` are the transaction's, and `before` counts its rows that stay, by sink.
     """
 
     pipeline: str

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import cast
 
-from sqlalchemy import Connection, update
+from sqlalchemy import Connection, func, select, update
 
 from ratchet.errors import Refused
 from ratchet.ledger import history
@@ -18,11 +19,13 @@ from ratchet.ledger.transactions import is_row, move, read_transaction
 from ratchet.logs import progress_step
 from ratchet.protocol.gate_kinds import Answer, Gate, Prepared
 from ratchet.protocol.offsets import sink_starts
-from ratchet.protocol.revisions import waivers
-from ratchet.protocol.revisions.applied import newest_whole, voted_of
-from ratchet.protocol.votes import read_votes, rows_of
-from ratchet.sinks import stage
+from ratchet.protocol.revisions import owners
+from ratchet.protocol.revisions.applied import newest_result, voted_of
+from ratchet.protocol.votes import Voted, read_votes, rows_of
+from ratchet.sinks import delta, stage
 from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.planning import by_index
+from ratchet.sinks.port import Rows, Sink
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
 
@@ -31,7 +34,7 @@ def judge(ledger: Ledger, spec: Pipeline, row: Transaction) -> None:
 
     An epoch that has its verdict is not asked again. Raises Refused with the numbers of the gate that said no.
     """
-    if row.state != State.PREPARED or row.verdict is not None or not spec.gates:
+    if row.state != State.PREPARED or row.verdict is not None or not spec.gates or row.is_erasure:
         return
     with ledger.snapshot() as conn:
         now = read_transaction(conn, row.pipeline, row.txid, row.revision)
@@ -41,7 +44,6 @@ def judge(ledger: Ledger, spec: Pipeline, row: Transaction) -> None:
         skipping = frozenset(sink_starts.for_transaction(conn, spec, row.txid))
         prepared = replace(_prepared(conn, spec, row), erased=erased, skipping=skipping)
         said = {gate.title: _ask(conn, cast(Gate, gate), prepared) for gate in spec.gates}
-        said = {gate.title: waivers.reconsider(conn, row, gate, prepared, said[gate.title]) for gate in spec.gates}
     noes = [f"gate {name!r}: {numbers['why']}" for name, numbers in said.items() if not numbers["yes"]]
     with ledger.begin() as conn:
         now = read_transaction(conn, row.pipeline, row.txid, row.revision, lock=True)
@@ -67,8 +69,8 @@ def _is_over(now: Transaction, row: Transaction) -> bool:
 
 
 def is_passed(spec: Pipeline, row: Transaction) -> bool:
-    """Whether nothing is left to ask about the row's epoch: it has its verdict, or the spec has no gates."""
-    return not spec.gates or row.verdict is not None
+    """Whether nothing is left to ask about the row's epoch: it has its verdict, or it needs none."""
+    return not spec.gates or row.is_erasure or row.verdict is not None
 
 
 def _prepared(conn: Connection, spec: Pipeline, row: Transaction) -> Prepared:
@@ -77,11 +79,30 @@ def _prepared(conn: Connection, spec: Pipeline, row: Transaction) -> Prepared:
     relations = stage.relations(conn, sinks, row)
     # Writer by writer: what else stands under the txid will not be visible.
     written = {sink.name: (sink, rows_of(votes, sink.name, relations[sink.name], row.txid)) for sink in sinks}
+    if row.is_partial:
+        return _partial(conn, spec, row, votes, written)
     if row.releases is None:
         return Prepared(row.pipeline, row.txid, row.records or 0, written, spec.private)
-    whole = newest_whole(conn, spec.name, row.txid, State.COMMITTED)
+    whole = newest_result(conn, spec.name, row.txid)
     assert whole is not None, "a release adds to what is committed"
     there = {sink.name: voted_of(conn, spec.name, sink, row.txid) for sink in sinks}
     before = {name: of.rows for name, of in there.items() if of}
     before[DEAD_LETTERS] -= row.records or 0
     return Prepared(row.pipeline, row.txid, whole.records or 0, written, spec.private, before)
+
+
+def _partial(
+    conn: Connection, spec: Pipeline, row: Transaction, votes: Sequence[Voted], written: Mapping[str, tuple[Sink, Rows]]
+) -> Prepared:
+    """Show only the new rows, and count those that stay."""
+    is_kept, new, before = ~delta.is_among(owners.replaced_by(conn, row)), {}, {}
+    for name, (sink, rows) in written.items():
+        carried = dict(filter(None, (sinks[name].carried for _, _, sinks in votes)))
+        before[name] = sum(carried.values())
+        writers = tuple(writer for writer in rows.writers if writer not in carried)
+        new[name] = sink, replace(rows, writers=writers, count=rows.count - before[name])
+        if not (sink.key_columns or sink.is_direct):
+            kept = sink.rows_of(spec.name, row.txid).where(is_kept).subquery()
+            with by_index(conn):
+                before[name] = conn.execute(select(func.count()).select_from(kept)).scalar_one()
+    return Prepared(row.pipeline, row.txid, row.records or 0, new, spec.private, before)

@@ -14,7 +14,7 @@ from psycopg.errors import UndefinedTable
 from sqlalchemy import Connection, Executable, Select, exists, select, text
 from sqlalchemy.exc import OperationalError, ProgrammingError
 
-from ratchet.ledger import writers
+from ratchet.ledger import row_chunks, writers
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.records import kept
@@ -112,6 +112,8 @@ def remove_within(conn: Connection, orphans: OrphanedWriters) -> None:
     """
     registered = writers.held(conn, [w.writer for w in orphans])
     remaining = [w for w in orphans if w.writer in registered]
+    if remaining:
+        row_chunks.discard_writers(conn, orphans[0].pipeline, orphans[0].txid, [w.writer for w in remaining])
     for relation, group in groupby(sorted(remaining, key=_relation), key=_relation):
         numbers = [w.writer for w in group]
         if relation == kept.RELATION:

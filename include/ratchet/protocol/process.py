@@ -9,8 +9,10 @@ from ratchet.errors import BadRow, KeptRecordsDamaged, NotRevisable, Refused, Re
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, Vote, counted
-from ratchet.logs import get_logger
+from ratchet.logs import get_logger, progress_step
 from ratchet.protocol import renamed_fields
+from ratchet.protocol.delivery.deliver import Open, no_connections
+from ratchet.protocol.revisions import carry
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.votes import Cast, cast_vote, vote_no
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -27,8 +29,9 @@ class Processed:
     def __str__(self) -> str:
         counts = ", ".join(f"{name} {sink.rows:,}" for name, sink in self.vote.sinks.items() if name != DEAD_LETTERS)
         seconds = sum(self.vote.seconds.values())
+        selected = "" if self.vote.selected is None else f" and processed {len(self.vote.selected):,} of them"
         summary = (
-            f"{self.cast.token}: read {counted(self.vote.records, 'record')} in {seconds:.2f} s; "
+            f"{self.cast.token}: read {counted(self.vote.records, 'record')}{selected} in {seconds:.2f} s; "
             f"rows written: {counts}; {counted(self.vote.dead_letters, 'dead letter')}"
         )
         if self.cast.is_repeated:
@@ -36,14 +39,19 @@ class Processed:
         return f"{summary}; {self.cast.prepared}" if self.cast.prepared else summary
 
 
-def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable[[], Vote]) -> Processed:
+def process_slice(
+    ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable[[], Vote], opens: Open = no_connections
+) -> Processed:
     """Have `run` do the slice's job and cast its vote.
 
     A transform that refuses is a vote of no: Refused, with the transaction aborted. So is BadRow. Whatever else `run`
-    raises leaves no vote.
+    raises leaves no vote. An erasure does not call it. A partial revision reads direct sinks back with `opens`.
     """
     try:
-        vote = _run_job(ledger, spec, work, run)
+        vote = carry.erasure_vote(ledger, spec, work) if work.is_erasure else _run_job(ledger, spec, work, run)
+        if work.selection:
+            with progress_step("keeping the rows of the other records"):
+                vote = carry.carry(ledger, spec, work, vote, opens)
         reports = [Drift.from_json(each) for each in vote.drift]
         if (histories := work.field_history) is not None:
             if not histories and any(drift.vanished for drift in reports):
@@ -55,6 +63,9 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
     except Refused as refused:
         vote_no(ledger, work.token, str(refused))
         raise
+    except NotRevisable as error:
+        vote_no(ledger, work.token, str(error).removeprefix(f"{spec.name}: "), error.code, gives_up=True)
+        raise
     except (BadRow, KeptRecordsDamaged, ReplayLoss) as error:
         # The next epoch reads the limits and the spec's option again.
         vote_no(ledger, work.token, str(error).removeprefix(f"{spec.name}: "), error.code)
@@ -64,8 +75,8 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
         reported |= {column.name for column in spec.source.key_columns}
         vote = replace(vote, absent=tuple(each for each in vote.absent if each.column in reported))
     messages = [message for drift in reports for message in drift.describe_undeclared()]
-    # A release reads only dead letters, which do not show that a field has vanished.
-    if work.releases is None:
+    # Dead letters, or the records of some dates, do not show that a field has vanished.
+    if work.releases is None and work.selection is None:
         # `absent` covers the vanished fields, unless the pipeline has routes.
         advice = {each.column: drift.advice(each.field) for drift in reports for each in drift.vanished}
         absent = [f"{each}. {advice.get(each.column) or rename_advice(each.field)}" for each in vote.absent or ()]

@@ -10,6 +10,7 @@ from sqlalchemy import Connection
 from ratchet.ledger import history
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import Periods
 from ratchet.ledger.transactions import move, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, counted
 from ratchet.protocol import claims
@@ -18,6 +19,7 @@ from ratchet.protocol.plan import copy_cut, cut_letters
 from ratchet.protocol.planning import tombstones
 from ratchet.protocol.revisions.applied import newest_whole
 from ratchet.protocol.revisions.eligibility import Eligibility
+from ratchet.protocol.revisions.partial import partly_selected
 from ratchet.protocol.revisions.retained_offsets import RetainedOffsets
 from ratchet.spec.pipeline import Pipeline
 
@@ -34,25 +36,32 @@ def revise(
     accept_loss: bool = False,
     fills_gaps: bool = False,
     retained: RetainedOffsets | None = None,
+    periods: Periods | None = None,
 ) -> Claim:
     """Begin the next revision of a transaction, for `run`; the caller holds the pipeline's lock.
 
-    `asked_code` is that with which it was asked for, where it had to wait. `late` admits late records.
+    `asked_code` is that with which it was asked for, where it had to wait. `late` admits late records. With `periods`,
+    only their records and the erased ones are replaced.
 
     The older rows stay as they are and visible until the revision commits; an unfinished older revision is
     superseded. Raises NotRevisable if the transaction is not eligible.
     """
-    eligibility = Eligibility(conn, spec, line, selected=[txid], run_offsets=retained)
+    eligibility = Eligibility(conn, spec, line, selected=[txid], run_offsets=retained, periods=periods)
     eligibility.check_start(txid)
     is_repair = bool(eligibility.repairs(txid))
+    if is_repair or not partly_selected(conn, spec, [txid], periods):
+        periods = None
     original = read_transaction(conn, spec.name, txid)
     whole = newest_whole(conn, spec.name, txid)
     assert whole is not None, "the original is no release"
-    if original.cutoff and not late:
+    if original.cutoff and not late and periods is None:
         # A replay takes over the work of the release that it supersedes.
         newest = newest_revision(conn, spec.name, txid)
         late = newest.is_unfinished and newest.halted_at is None and newest.cutoff is None
     why = f"replays {original.state} transaction {txid}"
+    if periods is not None:
+        dates = " and ".join(period.describe(spec.timezone) for period in periods)
+        why = f"{why} from {dates}" if periods else f"removes the erased records of transaction {txid}"
     row = _open(
         conn,
         spec,
@@ -62,7 +71,8 @@ def revise(
         asked_code,
         late=late and not is_repair,
         accept_loss=accept_loss,
-        fills_gaps=fills_gaps,
+        fills_gaps=fills_gaps and periods is None,
+        periods=periods,
     )
     copy_cut(conn, row, whole.epoch)
     return row.token
@@ -104,6 +114,7 @@ def _open(
     late: bool,
     accept_loss: bool = False,
     fills_gaps: bool = False,
+    periods: Periods | None = None,
 ) -> Transaction:
     """The row of the next revision, in place of an unfinished older one."""
     txid = original.txid
@@ -129,6 +140,7 @@ def _open(
         releases=releases,
         accept_loss=accept_loss,
         fills_gaps=fills_gaps,
+        periods=periods,
         cutoff=None if late else original.cutoff,
         # Nothing of it is committed: as the original, it has to read its records in time.
         term=tombstones.of(original) if has_deadline else None,

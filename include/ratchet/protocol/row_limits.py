@@ -128,9 +128,9 @@ def as_committed(conn: Connection, pipeline: str, txid: int) -> RowLimits:
 
 
 def _committed_parts(conn: Connection, pipeline: str, txid: int) -> list[Transaction]:
-    """Return the last committed revision of the whole transaction, followed by its releases."""
-    committed = Transaction.all(_committed(conn, pipeline, txid))
-    return committed[max((index for index, part in enumerate(committed) if part.releases is None), default=0) :]
+    """Return the last committed revision of the whole transaction, followed by its releases and dated replays."""
+    committed = [row for row in Transaction.all(_committed(conn, pipeline, txid)) if not row.is_erasure]
+    return committed[max((index for index, part in enumerate(committed) if part.is_whole), default=0) :]
 
 
 @Prebuilt

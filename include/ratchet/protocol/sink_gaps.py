@@ -147,16 +147,16 @@ def record_revision(
     excluding = _excluding(stored, line, row.txid)
     is_voided = row.txid not in _committed(line, stored)
     keyed = {sink.name for sink in spec.sinks if isinstance(sink, Keyed) and sink.name in applied}
-    gaining = keyed & {gap.sink for gap in stored if row.releases is None and (is_voided or row.txid in gap.txids)}
+    gaining = keyed & {gap.sink for gap in stored if row.is_whole and (is_voided or row.txid in gap.txids)}
     for gap in (each for each in stored if each.cause in (GapCause.ADDED, GapCause.VOIDED)):
         if gap.accepted and gap.sink in gaining and row.txid < gap.detail.get(_FILLED_FROM, gap.txids.last):
             gap = gaps.save(conn, replace(gap, detail={**gap.detail, _FILLED_FROM: row.txid}))
         if gap.sink and gap.sink not in applied:
             if gap is excluding.get(gap.sink) and row.txid not in gap.txids:
                 gaps.save(conn, replace(gap, txids=gap.txids | own))
-        elif row.releases is None and row.txid in gap.txids:
+        elif row.is_whole and row.txid in gap.txids:
             gaps.fill(conn, _as_partial(spec, gap), own)
-        elif gap.sink and applied[gap.sink]["rows"] and row.txid <= gap.txids.last:
+        elif gap.sink and not row.is_erasure and applied[gap.sink]["rows"] and row.txid <= gap.txids.last:
             gaps.save(conn, _as_partial(spec, gap))
     if row.releases is not None:
         record_missed(conn, spec, line, row)

@@ -13,17 +13,19 @@ from sqlalchemy import Connection, Executable, func, select, update
 from sqlalchemy.exc import ProgrammingError
 
 from ratchet.errors import Fenced, NotRevisable, OtherCode, Refused
-from ratchet.ledger import history, letters, migrations, topic_rows, writers
+from ratchet.ledger import history, letters, migrations, row_chunks, topic_rows, writers
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.fence import check_try, read_slice
-from ratchet.ledger.records import kept_schemas
+from ratchet.ledger.records import kept_schemas, record_erasures
 from ratchet.ledger.row_limits import RowLimits
 from ratchet.ledger.rows import SliceRow, Transaction, WriterRow
 from ratchet.ledger.schema import slices
+from ratchet.ledger.selection import RecordSelection
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import Periods
 from ratchet.ledger.transactions import move, read_transaction
-from ratchet.ledger.work import Claim, Relation, SinkVote, SliceToken, SliceWork, Vote, counted
+from ratchet.ledger.work import ChunkSum, Claim, Relation, SinkVote, SliceToken, SliceWork, Vote, counted
 from ratchet.logs import progress_step
 from ratchet.protocol import renamed_fields, row_limits
 from ratchet.protocol.failures import other_code
@@ -179,7 +181,7 @@ def cast_vote(ledger: Ledger, spec: Pipeline, token: SliceToken, vote: Vote) -> 
     raise Refused(f"{token.pipeline}: {token}: aborted, {fault}")
 
 
-def vote_no(ledger: Ledger, token: SliceToken, reason: str, code: str | None = None) -> None:
+def vote_no(ledger: Ledger, token: SliceToken, reason: str, code: str | None = None, *, gives_up: bool = False) -> None:
     """A slice's word that its results cannot be: the transaction is ABORTED with the reason.
 
     Raises Fenced, as for any other vote, when the try is not the current one or has voted.
@@ -189,7 +191,8 @@ def vote_no(ledger: Ledger, token: SliceToken, reason: str, code: str | None = N
         current = read_slice(conn, token.pipeline, token.txid, token.epoch, token.slice)
         check_try(row, current, token)
         said = {"slice": token.slice, "try": token.try_number, **({"code": code} if code else {})}
-        move(conn, row, State.ABORTED, who=row.run_id, why=reason, detail=said, reason=reason)
+        halt = {"halted_at": func.clock_timestamp()} if gives_up else {}
+        move(conn, row, State.ABORTED, who=row.run_id, why=reason, detail=said, reason=reason, **halt)
 
 
 Voted = tuple[int, int, dict[str, SinkVote]]
@@ -217,14 +220,15 @@ def _votes(pipeline: Param, txid: Param, epoch: Param) -> Executable:
 def vote_to_json(vote: SinkVote) -> dict[str, Any]:
     """The stored form of a sink's part of a vote; the checksum as text, since JSON numbers are not 64 bits wide."""
     lists = {"manifests": list(vote.manifests)} if vote.manifests else {}
-    lists |= {} if vote.deletions is None else {"deletions": list(vote.deletions)}
+    lists |= {name: list(pair) for name in ("chunks", "carried") if (pair := getattr(vote, name))}
     return {"writers": list(vote.writers), "rows": vote.rows, "checksum": str(vote.checksum), **lists}
 
 
 def vote_from_json(said: Mapping[str, Any]) -> SinkVote:
     """The sink's part of a vote from its stored form."""
-    manifests, deletions = tuple(said.get("manifests", ())), tuple(said["deletions"]) if "deletions" in said else None
-    return SinkVote(tuple(said["writers"]), said["rows"], int(said["checksum"]), manifests, deletions=deletions)
+    chunks, carried = said.get("chunks") and ChunkSum(*said["chunks"]), said.get("carried") and tuple(said["carried"])
+    manifests = tuple(said.get("manifests", ()))
+    return SinkVote(tuple(said["writers"]), said["rows"], int(said["checksum"]), manifests, chunks, carried)
 
 
 def _next_try(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow) -> SliceWork:
@@ -257,7 +261,7 @@ def _count_try(pipeline: Param, txid: Param, epoch: Param, number: Param, nonce:
 def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow) -> SliceWork:
     source = source_of(conn, row.pipeline, row.txid)
     topics = topic_rows.of_source(conn, row.pipeline, source)
-    is_checked = row.revision and row.state == State.OPEN and not row.may_lose_values
+    is_checked = row.revision and row.state == State.OPEN and not (row.may_lose_values or row.is_erasure)
     manifest = keeping.manifest_to_read(conn, row)
     keeps = spec.keep_records is not None and row.state == State.OPEN and row.releases is None and manifest is None
     return SliceWork(
@@ -281,7 +285,19 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
         sink_starts=sink_starts.for_transaction(conn, spec, row.txid),
         schemas=keeping.schemas_to_use(conn, spec, row, keeps=keeps),
         field_history=renamed_fields.read(conn, row.pipeline) if row.state == State.OPEN and not row.revision else None,
+        selection=selection_of(conn, spec, row, current.slice, row.periods if row.state == State.OPEN else None),
     )
+
+
+def selection_of(
+    conn: Connection, spec: Pipeline, row: Transaction, slice_number: int, periods: Periods | None
+) -> RecordSelection | None:
+    """Describe the records of a slice that a revision with these periods replaces, unless that is all."""
+    if periods is None:
+        return None
+    owners = code_versions.visible_commits(conn, spec, row.txid, slice_number) if periods and spec.event_time else ()
+    erased = record_erasures.positions(conn, spec.name, row.txid)
+    return RecordSelection(periods, erased, owners, row.txn_time + spec.max_future)
 
 
 def rows_of(votes: Sequence[Voted], sink: str, relation: Relation, txid: int) -> Rows:
@@ -314,6 +330,7 @@ def _fault(conn: Connection, spec: Pipeline, token: SliceToken, vote: Vote) -> s
         return fault
     found = writers.registered(conn, [writer for said in vote.sinks.values() for writer in said.writers])
     rows: dict[str, Rows] = {}
+    where = token.pipeline, token.txid
     for sink in sinks:
         said = vote.sinks[sink.name]
         rows[sink.name] = Rows(relations[sink.name], token.txid, said.writers, said.rows)
@@ -322,6 +339,10 @@ def _fault(conn: Connection, spec: Pipeline, token: SliceToken, vote: Vote) -> s
             fault = fault or _rows_fault(conn, sink, rows[sink.name], vote, found)
         if sink.is_direct and len(set(said.manifests)) != len(said.writers):
             fault = fault or "the job did not report one manifest for each writer"
+        if said.chunks and said.chunks.rows and row_chunks.written_by(conn, *where, said.writers) != said.chunks:
+            fault = fault or "its stored row chunks do not match the vote"
+        if row.is_partial:
+            fault = fault or _selection_fault(conn, sink, rows[sink.name], vote)
         if fault:
             return f"{sink.name}: {fault}"
     if row.releases is not None:
@@ -330,6 +351,19 @@ def _fault(conn: Connection, spec: Pipeline, token: SliceToken, vote: Vote) -> s
         if fault:
             return fault
     return _overlap(conn, sinks, rows, found) if vote.dead_letters else None
+
+
+def _selection_fault(conn: Connection, sink: Sink, rows: Rows, vote: Vote) -> str | None:
+    """Describe a new row of a partial revision that does not come from a selected record, if there is one."""
+    if vote.selected is None:
+        return "the job did not report the records that it selected"
+    carried = vote.sinks[sink.name].carried or (0, 0)
+    new = replace(rows, writers=tuple(writer for writer in rows.writers if writer != carried[0]))
+    if not new.writers or sink.is_direct or not sink.has_positions:
+        return None
+    query = delta.select_rows(new, sink, "_partition", "_offset").where(~delta.is_among(vote.selected))
+    other = conn.execute(query.limit(1)).first()
+    return other and f"partition {other[0]}, offset {other[1]} is not among the records being replayed"
 
 
 def _release_fault(
@@ -451,6 +485,7 @@ def _vote_columns(vote: Vote) -> dict[str, Any]:
         "latest": vote.latest,
         "event_times": vote.event_times,
         "kept": vote.kept and vote.kept.to_json(),
+        "selected": None if vote.selected is None else vote.selected.encode(),
     }
 
 

@@ -172,7 +172,7 @@ class Append(Kept, frozen=True):
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
         if of.rows.relation == self.home:
             hidden.reveal(conn, self, of)
-        return self.noted(of)
+        return super().refold(conn, of, left, head)
 
     @property
     def described(self) -> str:

@@ -23,6 +23,7 @@ from ratchet.sinks.revisions import measuring, released
 from ratchet.sinks.types import as_hashed, sql_type
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Type
+from ratchet.values.record_set import RecordSet
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -74,14 +75,24 @@ class Kept(Sink, frozen=True):
     def _give_way(self, conn: Connection, of: Delta) -> Taken | None:
         """Delete the older rows that a revision replaces."""
         if of.release is not None:
-            return
-        table = self.rows_table
-        deletion = delete(table).where(table.c._txid == of.txid, *self.mine(table, of.pipeline))
+            return None
+        table, taken = self.rows_table, None
+        which = [] if of.replaced is None else [delta.is_among(of.replaced)]
+        deletion = delete(table).where(table.c._txid == of.txid, *self.mine(table, of.pipeline), *which)
         with by_index(conn):
+            if which:
+                taken = self.sum_of(conn, of.pipeline, of.txid, which, of.committed)
             measuring.write(conn, deletion, of.measurement)
+        return taken
 
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
-        return self.noted(of)
+        noted = self.noted(of)
+        if isinstance(left, Taken):
+            # The checksum as text, since JSON numbers are not 64 bits wide.
+            noted["taken"] = {"rows": left.rows, "checksum": str(left.checksum)}
+        if of.replaced is not None and of.rows.count and of.committed and of.committed.has_other_columns(self.declared):
+            noted[released.KEY] = of.replaced.encode()
+        return noted
 
     @property
     def identity(self) -> tuple[str, ...]:
@@ -122,12 +133,22 @@ class Kept(Sink, frozen=True):
         conn.execute(delete(rows).where(*conditions))
         return erased
 
-    def sum_of(self, conn: Connection, pipeline: str, txid: int, which: Iterable[ColumnElement[bool]]) -> Taken:
-        """Return the count and checksum of a transaction's matching rows, using the spec's current columns."""
+    def sum_of(
+        self,
+        conn: Connection,
+        pipeline: str,
+        txid: int,
+        which: Iterable[ColumnElement[bool]],
+        committed: Voted | None = None,
+    ) -> Taken:
+        """Return the count and checksum of a transaction's matching rows, with the `committed` or current columns."""
         txids = Stretch(pipeline, txid, txid, 0, lambda _: None)
+        schemas = _Schemas(txids, self.written)
+        if committed:
+            schemas.add(committed)
         existing = catalog.columns(conn, catalog.relation_of(self.rows_table))
         rows, checksum = 0, 0
-        for _, hashed in self._hashes(conn, txids, _Schemas(txids, self.written), existing, which):
+        for _, hashed in self._hashes(conn, txids, schemas, existing, which):
             rows, checksum = rows + 1, (checksum + hashed) % MODULUS
         return Taken(rows, checksum)
 
@@ -289,8 +310,8 @@ class _Schemas:
             numbers = {
                 (txid, partition, offset): number
                 for positions, number in releases
-                for partition, offsets in released.decode_positions(positions).items()
-                for offset in offsets
+                for partition, offsets in RecordSet.decode(positions).offsets.items()
+                for offset in offsets.tolist()
             }
             for values, more in zip(entries, (*zip(*numbers, strict=True), numbers.values()), strict=True):
                 values.extend(more)

@@ -19,6 +19,9 @@ from ratchet.errors import TransformError
 from ratchet.sinks.encoding.forms import written_schema
 from ratchet.spec.columns import Column
 
+ROW_NUMBER = "_row number"
+"""An optional column that `first` and `last` keep, to show which rows they have chosen."""
+
 Measure = tuple[str, str, str]
 """(column, function, name of the result)."""
 _FUNCTIONS = {"avg": ["sum", "count"], "distinct": ["count_distinct"]}
@@ -88,21 +91,23 @@ def last(
         if pa.types.is_floating(values.type):
             ranked[f"nan {name}"] = pc.fill_null(pc.is_nan(values), False)
         ranked[name] = values
-    return _one_per_group(rows, groups, list(ranked.values()), keep_last=True).select([c.name for c in written])
+    return _one_per_group(_select(rows, written), rows.select(groups), list(ranked.values()), keep_last=True)
 
 
 def first(rows: pa.Table, written: Sequence[Column], groups: Sequence[str], by: Sequence[str]) -> pa.Table:
     """Return the row of each group that sorts first by columns that have no nulls."""
-    return _one_per_group(rows, groups, rows.select(by).columns, keep_last=False).select([c.name for c in written])
+    return _one_per_group(_select(rows, written), rows.select(groups), rows.select(by).columns, keep_last=False)
 
 
-def _one_per_group(
-    rows: pa.Table, groups: Sequence[str], by: Sequence[pa.ChunkedArray], *, keep_last: bool
-) -> pa.Table:
+def _select(rows: pa.Table, written: Sequence[Column]) -> pa.Table:
+    return rows.select([*(c.name for c in written), *({ROW_NUMBER} & set(rows.column_names))])
+
+
+def _one_per_group(rows: pa.Table, groups: pa.Table, by: Sequence[pa.ChunkedArray], *, keep_last: bool) -> pa.Table:
     """Keep each group's first or last row in the order of `by`."""
     if not rows.num_rows:
         return rows
-    at, is_boundary = sort_groups(rows, groups, by)
+    at, is_boundary = sort_groups(groups, groups.column_names, by)
     return rows.take(at.filter(np.append(is_boundary, True) if keep_last else np.append(True, is_boundary)))
 
 

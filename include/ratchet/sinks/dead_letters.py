@@ -11,7 +11,7 @@ from ratchet.ledger import letters
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, dead_letter_deltas, dead_letters
 from ratchet.ledger.work import Relation, counted
 from ratchet.sinks.append_only import Kept
-from ratchet.sinks.port import Applied, Delta, Taken, Touched
+from ratchet.sinks.port import Delta, Taken
 from ratchet.sinks.types import PIPELINE, POSITION
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS
@@ -91,10 +91,3 @@ class DeadLetters(Kept, frozen=True):
                 f"{counted(taken.rows, 'dead letter')}, but the ledger records {of.release.letters:,}"
             )
         return taken
-
-    def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
-        noted = super().refold(conn, of, left, head)
-        if isinstance(left, Taken):
-            # The checksum as text, since JSON numbers are not 64 bits wide.
-            noted["taken"] = {"rows": left.rows, "checksum": str(left.checksum)}
-        return noted

@@ -9,7 +9,7 @@ from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, Select, Table, cast, delete, func, select
-from sqlalchemy.dialects.postgresql import ARRAY
+from sqlalchemy.dialects.postgresql import ARRAY, INT8MULTIRANGE
 
 from ratchet.errors import StageMismatch
 from ratchet.ledger.schema import dead_letter_deltas
@@ -18,6 +18,7 @@ from ratchet.sinks.planning import by_index, pairs
 from ratchet.sinks.port import Delta, Rows, Sink
 from ratchet.sinks.types import TXID, WRITER, sql_column, sql_type
 from ratchet.spec.declaration import LONGEST_NAME
+from ratchet.values.record_set import RecordSet
 
 DUPLICATE = (
     "a duplicate (_partition, _offset, _n); a transform that returns several rows per record must number them in "
@@ -59,6 +60,27 @@ def having(sink: Sink, key: Mapping[str, str]) -> list[ColumnElement[bool]]:
     """Return equality conditions on written columns or the txid. PostgreSQL parses the values from text."""
     types = {c.name: sql_type(c.type) for c in (*sink.written, TXID)}
     return [sa.column(name) == sa.cast(sa.literal(value), types[name]) for name, value in key.items()]
+
+
+def is_among(records: RecordSet) -> ColumnElement[bool]:
+    """Return the condition that a row comes from one of the records."""
+    return _has_offsets({partition: records.runs(partition) for partition in records.offsets})
+
+
+def is_within(ranges: Iterable[OffsetRange]) -> ColumnElement[bool]:
+    runs: dict[int, list[tuple[int, int]]] = {}
+    for r in ranges:
+        runs.setdefault(r.partition, []).append((r.from_offset, r.until_offset))
+    return _has_offsets(runs)
+
+
+def _has_offsets(runs: Mapping[int, Sequence[tuple[int, int]]]) -> ColumnElement[bool]:
+    """PostgreSQL searches a multirange by bisection, whereas it might plan a join with the positions as a loop."""
+    texts = {partition: ",".join(f"[{first},{until})" for first, until in each) for partition, each in runs.items()}
+    # A subquery parses the text once.
+    sets = {p: select(cast(sa.literal(f"{{{text}}}"), INT8MULTIRANGE)).scalar_subquery() for p, text in texts.items()}
+    tests = {partition: sa.column("_offset").bool_op("<@")(each) for partition, each in sets.items()}
+    return sa.case(tests, value=sa.column("_partition"), else_=sa.false()) if tests else sa.false()
 
 
 def check_count(of: Delta, sink: Sink, count: int) -> int:

@@ -8,9 +8,11 @@ from typing import Any
 from sqlalchemy import Connection, Select, Text, bindparam, cast, func, insert, select
 from sqlalchemy.dialects.postgresql import array
 
+from ratchet.ledger import row_chunks
 from ratchet.ledger.records import record_erasures
 from ratchet.ledger.schema import erasures, exchanged
 from ratchet.ledger.work import Relation
+from ratchet.values.txids import Txids
 
 Sum = tuple[int, int]
 """A row count and the sum of the rows' hashes."""
@@ -68,3 +70,5 @@ def record(conn: Connection, pipeline: str, table: Relation, erased: Mapping[int
     rows = [{**row, "txid": txid, "rows": sums[0], "checksum": sums[1]} for txid, sums in sorted(erased.items())]
     if rows:
         conn.execute(insert(erasures), rows)
+    for first, last in Txids.of(erased).ranges:
+        row_chunks.discard(conn, pipeline, first, last)

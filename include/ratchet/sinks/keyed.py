@@ -294,6 +294,8 @@ class Keyed(Sink, frozen=True):
         touched = temporary(conn, self._named("touched"), [self.target.c[k] for k in self.key_names])
         into, columns = self.delta, [c.name for c in self.stored]
         versions = [delta.select_rows(of.rows, self, *self.key_names), *self._also_touched(of)]
+        if of.replaced is not None and of.committed is not None and self.has_positions:
+            self._check_before(conn, of, of.committed)
         if of.release is None:
             older = select(*into.c[*self.key_names]).where(into.c._txid == of.txid)
             if of.awaited_as is not None:
@@ -582,7 +584,8 @@ class Keyed(Sink, frozen=True):
         """
         if faults := self._delta_faults(conn, of.pipeline, before):
             raise StageMismatch(
-                f"{of.pipeline}: {faults[0]}, so no rows were released. Run `ratchet verify {of.pipeline}` for details."
+                f"{of.pipeline}: {faults[0]}, so no rows were {'released' if of.release else 'replaced'}. Run "
+                f"`ratchet verify {of.pipeline}` for details."
             )
 
     def _delta_faults(self, conn: Connection, pipeline: str, committed: Voted) -> Sequence[str]:

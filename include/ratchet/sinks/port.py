@@ -12,11 +12,12 @@ from sqlalchemy import Connection, FromClause, Select, Table
 
 from ratchet.ledger.schema import DELTA_SCHEMA
 from ratchet.ledger.topics import Topics
-from ratchet.ledger.work import OffsetRange, Relation
+from ratchet.ledger.work import ChunkSum, OffsetRange, Relation
 from ratchet.sinks.revisions import released
 from ratchet.sinks.types import SENT, SOURCE, TXID, WRITER
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.parts import DeclaredSink
+from ratchet.values.record_set import RecordSet
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -53,7 +54,9 @@ class Voted:
     """What a column that was written is called today."""
     revision: int = 0
     parts: tuple[Voted, ...] = ()
-    """After a release, the commits that wrote the rows, oldest first."""
+    """If a revision has left rows in place, the commits that wrote rows, oldest first."""
+    chunks: ChunkSum | None = None
+    """As in the votes of one commit."""
 
     @property
     def columns(self) -> tuple[Column, ...] | None:
@@ -138,6 +141,8 @@ class Delta:
     """Receives the old and the new rows of a revision."""
     truncation: int | None = None
     """The offset of a truncation of the source table that this commit applies."""
+    replaced: RecordSet | None = None
+    """The records whose rows a partial revision replaces."""
 
 
 @dataclass(frozen=True)
@@ -155,7 +160,7 @@ class Touched:
 
 @dataclass(frozen=True)
 class Taken:
-    """The dead letters that a release has taken away: how many, and the sum of their hashes."""
+    """The rows that a release or a partial revision has deleted: how many, and the sum of their hashes."""
 
     rows: int
     checksum: int
@@ -234,6 +239,13 @@ class Sink(DeclaredSink, ABC, frozen=True):
     def to_store(self, rows: pa.Table) -> pa.Table:
         """Return the rows that a delta needs in place of these."""
         return self.combine(rows)
+
+    def with_nullable_columns(self) -> Sink:
+        """Return the sink that takes committed rows again, in which a column that was added since is null."""
+        if not (ddl := getattr(self, "columns", "")):
+            return self
+        nullable = (str(replace(column, nullable=True)) for column in parse_columns(ddl))
+        return self.model_copy(update={"columns": ", ".join(nullable)})
 
     def uncombined(self, rows: pa.Table) -> pa.Table:
         """Return each row with the declared columns, as it would be written if it were the only one of its key."""

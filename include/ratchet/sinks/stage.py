@@ -52,7 +52,8 @@ def create(conn: Connection, sinks: Sequence[Sink], row: Transaction) -> None:
             continue
         relation = f"{row.pipeline}_{row.txid}_{row.epoch}_{number}"
         name = conn.dialect.identifier_preparer.quote(relation)
-        conn.exec_driver_sql(f"CREATE TABLE {STAGE_SCHEMA}.{name} ({_columns(sink)})")
+        columns = _columns(sink.with_nullable_columns() if row.is_partial and sink.key_columns else sink)
+        conn.exec_driver_sql(f"CREATE TABLE {STAGE_SCHEMA}.{name} ({columns})")
         set_full_identity(conn, (STAGE_SCHEMA, relation))
         # The owner takes the backups.
         grant = sql.SQL("grant select on {} to {}")

@@ -6,7 +6,7 @@ from functools import cache
 from typing import ClassVar, Literal
 
 from pydantic import field_validator
-from sqlalchemy import ColumnElement, Connection, MetaData, Table, case, delete, insert, literal
+from sqlalchemy import ColumnElement, Connection, MetaData, Table, case, insert, literal
 
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.sinks import delta
@@ -78,9 +78,9 @@ class Copied(Kept, frozen=True):
         """Do nothing. Readers query the table directly, so `refold` replaces the rows under the commit lock."""
 
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
-        if of.release is None:
-            measuring.write(conn, delete(self.target).where(self.target.c._txid == of.txid), of.measurement)
-        return self.fold(conn, of)
+        taken = self._give_way(conn, of)
+        self.fold(conn, of)
+        return super().refold(conn, of, taken, head)
 
 
 def _topic_name(topics: Topics, partition: ColumnElement[int]) -> ColumnElement[str]:

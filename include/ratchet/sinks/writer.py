@@ -13,18 +13,19 @@ from types import TracebackType
 import psycopg
 import pyarrow as pa
 from psycopg import sql
-from sqlalchemy import Connection
+from sqlalchemy import BigInteger, Connection, Select, insert, literal
 from sqlalchemy.exc import DBAPIError
 
 from ratchet.errors import Fenced, LedgerUnreachable, TransformError, WritingFailed
-from ratchet.ledger import chunks, writers
+from ratchet.ledger import chunks, row_chunks, writers
 from ratchet.ledger.connection import Ledger, be_patient, be_quick, driver_of
 from ratchet.ledger.database.linger import closing_after
 from ratchet.ledger.fence import hold_try
 from ratchet.ledger.records import kept
 from ratchet.ledger.records.manifest import Chunk
-from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, SliceWork, Tag, clause, counted
-from ratchet.sinks import combined_deletions
+from ratchet.ledger.work import ChunkSum, OffsetRange, Relation, SinkVote, SliceToken, SliceWork, Tag, clause, counted
+from ratchet.sinks import chunks as chunk_codec
+from ratchet.sinks import delta
 from ratchet.sinks.checksum import MODULUS, batch_checksum
 from ratchet.sinks.encoding.binary import encoder_of, wire_batch
 from ratchet.sinks.encoding.forms import canonicalize
@@ -74,13 +75,12 @@ class Into:
     private: bool = False
     stagings: Mapping[str, Staging] = field(default_factory=dict[str, Staging])
     """How each direct sink is written."""
-    lists_deletions: bool = False
-    """Whether an Upsert's vote has its `combined_deletions`."""
+    keeps_chunks: bool = False
+    """Whether keyed sinks store the rows of single records."""
 
     @classmethod
     def of(cls, spec: Pipeline, ledger_url: str, work: SliceWork, stagings: Mapping[str, Staging]) -> Into:
-        lists_deletions = bool(spec.keep_records or work.kept) and any(each.transform for each in spec.routes or [spec])
-        options = spec.private, stagings, lists_deletions
+        options = spec.private, stagings, bool(spec.keep_deltas or spec.keep_records or work.kept)
         return cls(ledger_url, work.token, work.ranges, work.relations, work.source, *options)
 
     def __repr__(self) -> str:
@@ -97,7 +97,8 @@ class Written:
     checksum: int = 0
     manifest: str | None = None
     """Set for a direct sink."""
-    deletions: Sequence[str] | None = None
+    chunks: Sequence[int] | None = None
+    """A `ChunkSum`, if the sink stores row chunks."""
 
 
 def vote_for(accepted: Iterable[Written]) -> SinkVote:
@@ -106,9 +107,9 @@ def vote_for(accepted: Iterable[Written]) -> SinkVote:
     checksum = sum(each.checksum for each in done) % MODULUS
     manifests = tuple(each.manifest for each in done if each.manifest)
     rows = sum(each.rows for each in done)
-    lists = [each.deletions for each in done if each.deletions is not None]
-    deletions = tuple(chain.from_iterable(lists)) if lists else None
-    return SinkVote(tuple(each.writer for each in done), rows, checksum, manifests, deletions)
+    sums = [each.chunks for each in done if each.chunks is not None]
+    chunk_sum = ChunkSum.total(sums) if sums else None
+    return SinkVote(tuple(each.writer for each in done), rows, checksum, manifests, chunk_sum)
 
 
 class _Going:
@@ -119,7 +120,8 @@ class _Going:
         self.waiting: list[pa.Table] = []
         self.waiting_rows = self.waiting_bytes = 0
         self.spans = Span()
-        self.deletions: list[str] = []
+        self.chunks: list[ChunkSum] = []
+        self.has_copied = False
         self.files: tuple[StagingWriter, PositionLog] | None = None
 
 
@@ -170,6 +172,26 @@ class Writer:
         elif sum(each.waiting_bytes for each in self._going.values()) > _BUFFERS * BUFFER_BYTES:
             self._flush(max(self._sinks, key=lambda each: self._going[each.name].waiting_bytes))
 
+    def write_chunk(self, sink: Sink, rows: pa.Table, measures: Sequence[str] | None) -> None:
+        """Write the rows of a committed row chunk again."""
+        going = self._going[sink.name]
+        going.spans.add(rows)
+        going.waiting.append(rows)
+        self._flush(sink, measures)
+
+    def copy_stored(self, sink: Sink, rows: Select) -> None:
+        """Copy committed rows of the delta table, within PostgreSQL. The commit checks them by their fingerprint."""
+        going, into = self._going[sink.name], delta.table(self._into.relations[sink.name], sink)
+        with self._told(), self._refusals(sink.name), _as_the_driver_says_it():
+            self._connect()
+            assert self._conn is not None
+            writer = going.done.writer or self._register(sink)
+            added = {TXID.name: self._into.token.txid, WRITER.name: writer, SOURCE.name: self._into.source}
+            rows = rows.add_columns(*(literal(value, BigInteger).label(name) for name, value in added.items()))
+            copying = insert(into).from_select(rows.selected_columns.keys(), rows)
+            count = self._conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount
+        going.done, going.has_copied = replace(going.done, writer=writer, rows=going.done.rows + count), True
+
     def keep(self, encoded: Sequence[Chunk]) -> None:
         """Store chunks of the task's input records, which all have the same writer number."""
         token = self._into.token
@@ -186,9 +208,9 @@ class Writer:
         """Send what is waiting, and commit it if the try is still the current one; what was written for each sink."""
         for sink in self._sinks:
             self._flush(sink)
-            if self._lists_deletions(sink):
+            if self._keeps_chunks(sink):
                 going = self._going[sink.name]
-                going.done = replace(going.done, deletions=going.deletions)
+                going.done = replace(going.done, chunks=ChunkSum.total(going.chunks))
         for going in self._going.values():
             if going.files:
                 going.done = replace(going.done, manifest=going.files[0].pre_commit())
@@ -203,24 +225,27 @@ class Writer:
                         if going.files:
                             self._register(sink, going.done.writer)
                             positions = going.files[1].finish()
-                        writers.note(self._conn, going.done.writer, going.done.rows, going.spans.known, positions)
+                        spans = None if going.has_copied else going.spans.known
+                        writers.note(self._conn, going.done.writer, going.done.rows, spans, positions)
                     be_quick(self._conn)
                     hold_try(self._conn, self._into.token)
                 self._open.close()
         return {name: going.done for name, going in self._going.items()}
 
-    def _lists_deletions(self, sink: Sink) -> bool:
-        return self._into.lists_deletions and isinstance(sink, Upsert)
+    def _keeps_chunks(self, sink: Sink) -> bool:
+        return self._into.keeps_chunks and bool(sink.key_columns)
 
-    def _flush(self, sink: Sink) -> None:
+    def _flush(self, sink: Sink, measures: Sequence[str] | None = None) -> None:
         going = self._going[sink.name]
         waiting, going.waiting = going.waiting, []
         going.waiting_rows = going.waiting_bytes = 0
         if not waiting:
             return
-        combined = sink.to_store(pa.concat_tables(waiting)).combine_chunks()
-        if self._lists_deletions(sink) and combined.num_rows < sum(map(len, waiting)):
-            going.deletions += combined_deletions.encode(pa.concat_tables(waiting), sink.key_names)
+        if self._keeps_chunks(sink):
+            combined, chunk = chunk_codec.split(sink, pa.concat_tables(waiting), measures)
+        else:
+            combined, chunk = chunk_codec.combined(sink, pa.concat_tables(waiting), measures), None
+        combined = combined.combine_chunks()
         # What they were made of is needed no more.
         del waiting
         check_not_null(sink, combined, f"{self._where}: ")
@@ -234,6 +259,10 @@ class Writer:
                 done = going.done if going.done.writer else Written(self._register(sink))
                 batches = combined.to_batches(max_chunksize=SENT_ROWS)
                 self._copy(sink, (self._with_added(sink, batch, done.writer) for batch in batches), combined.num_rows)
+            if chunk:
+                assert self._conn is not None, "rows are on their way"
+                where = self._into.token, self._into.ranges, sink.name, done.writer, len(going.chunks)
+                going.chunks.append(row_chunks.store(self._conn, *where, chunk))
             checksum = sum(batch_checksum(sink.written, batch) for batch in batches)
             going.done = Written(done.writer, done.rows + combined.num_rows, (done.checksum + checksum) % MODULUS)
 

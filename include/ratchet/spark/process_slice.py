@@ -59,7 +59,7 @@ def main(arguments: list[str]) -> None:
             try:
                 with about(token):
                     job = partial(run_slice, spark, spec, work, ledger_url, servers)
-                    get_logger().info(str(process_slice(ledger, spec, work, job)))
+                    get_logger().info(str(process_slice(ledger, spec, work, job, servers.open)))
             finally:
                 spark.stop()
 

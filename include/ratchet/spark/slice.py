@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial, reduce
+from operator import or_
 
 import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
@@ -58,6 +59,7 @@ from ratchet.spec.subscription import Subscription
 from ratchet.transforms.kinds import Kind, kind_of
 from ratchet.transforms.lookups import provided
 from ratchet.values.endpoint import Endpoint
+from ratchet.values.record_set import RecordSet
 
 NOTHING = SinkVote((), 0, 0)
 _PLACE = [column.name for column in POSITION]
@@ -124,7 +126,7 @@ def run_slice(
     report.check(work, tally.losses, tally.drift)
     return replace(
         vote_of(spec, work, votes, tally, _application_id(spark)),
-        absent=_absent(spec, tally),
+        absent=None if work.selection else _absent(spec, tally),
         reached=reached,
         seconds=clock.seconds,
         kept_tombstones=kept_tombstones,
@@ -170,14 +172,18 @@ def encode(
     works: Sequence[SliceWork],
     servers: Servers,
     take: Callable[[Sink, Iterator[bytes]], None],
-) -> None:
-    """The same rows themselves: each sink takes them as PostgreSQL's binary COPY has them, in parts of about a MiB."""
-    ranges = _ranges(works)
-    with _again(spark, spec, works, servers) as found:
+) -> RecordSet:
+    """The same rows themselves: each sink takes them as PostgreSQL's binary COPY has them, in parts of about a MiB.
+
+    Returns the records that the slices of a dated replay have selected.
+    """
+    ranges, tallies = _ranges(works), list[Tally]()
+    with _again(spark, spec, works, servers, tallies=tallies) as found:
         for name, rows in found.items():
             sink = sink_of(spec, name)
             with sql_errors(spec, name):
                 take(sink, encoded(rows, sink, ranges, spec.private))
+    return reduce(or_, (each.selected for each in tallies), RecordSet())
 
 
 def given(spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers, most: int) -> dict[str, pa.Table]:
@@ -196,7 +202,12 @@ def _ranges(works: Sequence[SliceWork]) -> tuple[OffsetRange, ...]:
 
 @contextmanager
 def _again(
-    spark: SparkSession, spec: Pipeline, works: Sequence[SliceWork], servers: Servers, probes: bool = False
+    spark: SparkSession,
+    spec: Pipeline,
+    works: Sequence[SliceWork],
+    servers: Servers,
+    probes: bool = False,
+    tallies: list[Tally] | None = None,
 ) -> Iterator[dict[str, DataFrame]]:
     """{sink: what the slices of a transaction give it}, where they give anything; the topic is the planned one."""
     found: dict[str, list[DataFrame]] = {sink.name: [] for sink in sinks_of(spec)}
@@ -212,19 +223,24 @@ def _again(
             explained(_where(spec, works[0]), _transform(spec), check, spec.private),
         ):
             for work in filter(_is_to_be_read, works):
-                _check_losses(spark, spec, work, servers)
+                if (tally := _check_losses(spark, spec, work, servers)) and tallies is not None:
+                    tallies.append(tally)
                 for name, rows in _given(spark, spec, replace(work, baseline=None), servers, probes=probes).items():
                     found[name].append(rows)
             yield {name: reduce(DataFrame.unionByName, rows) for name, rows in found.items() if rows}
         check()
 
 
-def _check_losses(spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers, ledger_url: str = "") -> None:
-    """Raise ReplayLoss in a dry run if the slice's job would."""
-    if work.baseline:
-        renewed = replace(work, ledger_url=iam.renewed(work.ledger_url))
-        tally = tally_of(spec, *_intake(spark, spec, renewed, servers, iam.renewed(ledger_url)))
-        report.check(work, tally.losses, tally.drift)
+def _check_losses(
+    spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers, ledger_url: str = ""
+) -> Tally | None:
+    """Raise ReplayLoss in a dry run if the slice's job would. Returns the tally if it had to read the records."""
+    if not (work.baseline or work.selection):
+        return None
+    renewed = replace(work, ledger_url=iam.renewed(work.ledger_url))
+    tally = tally_of(spec, *_intake(spark, spec, renewed, servers, iam.renewed(ledger_url)))
+    report.check(work, tally.losses, tally.drift)
+    return tally
 
 
 def _kafka(

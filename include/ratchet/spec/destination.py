@@ -45,6 +45,11 @@ class DeclaredDestination(Declaration, ABC, frozen=True):
         return ()
 
     @property
+    def is_readable(self) -> bool:
+        """Whether ratchet can read its exact rows back."""
+        return not (self.is_log or self.user_class)
+
+    @property
     def user_class(self) -> str | None:
         """The `module:Class` that implements it, if the user supplies one."""
         return None

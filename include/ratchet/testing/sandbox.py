@@ -217,7 +217,7 @@ class Sandbox:
                 for part in begun.slices:
                     work = take_try(self._ledger, self.spec, begun.claim, part.number)
                     if isinstance(work, SliceWork):
-                        process_slice(self._ledger, self.spec, work, partial(self._job, work))
+                        process_slice(self._ledger, self.spec, work, partial(self._job, work), self._open)
                 commit(self._ledger, self.spec, begun.claim, self._open)
             except BaseException:
                 settle(self._ledger, self.spec, run, succeeded=False, reason="the test's call failed")

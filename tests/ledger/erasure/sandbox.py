@@ -2,6 +2,9 @@
 
 import re
 import shlex
+from io import BytesIO
+
+import pyarrow.parquet as pq
 
 from ratchet import Accumulate, Append, Json, Pipeline, Topic, Upsert
 from ratchet.ledger.records import kept, kept_copies
@@ -29,9 +32,9 @@ def order(number, customer, amount=1):
 
 
 class ErasingSandbox(OperatedSandbox):
-    def erase_records(self, dry_run=False, confirm=None, **key):
+    def erase_records(self, dry_run=False, confirm=None, whole=False, **key):
         key, options = {name: str(value) for name, value in key.items()}, {"dry_run": dry_run, "confirm": confirm}
-        return erase_records(self.ledger, self.spec, key, *AUDIT, endpoints=self._endpoints, **options)
+        return erase_records(self.ledger, self.spec, key, *AUDIT, endpoints=self._endpoints, whole=whole, **options)
 
     def expire(self, last):
         """Delete the kept records up to a transaction for good."""
@@ -56,7 +59,7 @@ class ErasingSandbox(OperatedSandbox):
             return erasures.pending(conn, self.spec.name, self.spec)
 
     def dump(self):
-        """Return every table as text, with the kept records decompressed."""
+        """Return every table as text, with the kept records and the row chunks decompressed."""
         names = self.query(
             "select format('%I.%I', schemaname, tablename) as name from pg_tables "
             "where schemaname !~ '^(pg_|information_schema)'"
@@ -65,7 +68,10 @@ class ErasingSandbox(OperatedSandbox):
         rows = self.query(" union all ".join(each.format(row["name"]) for row in names))
         chunks = self.query("select data from ratchet.kept_chunks order by 1")
         records = [codec.decode(row["data"], 0).to_pylist() for row in chunks]
-        return {row["name"]: row["text"] or "" for row in rows} | {"ratchet.kept_chunks": str(records)}
+        files = (row["data"] for row in self.query("select data from ratchet.row_chunks order by 1"))
+        decoded = {"kept_chunks": records, "row_chunks": [pq.read_table(BytesIO(each)).to_pylist() for each in files]}
+        tables = {row["name"]: row["text"] or "" for row in rows}
+        return tables | {f"ratchet.{name}": str(each) for name, each in decoded.items()}
 
     def tables_with(self, value):
         return {name for name, text in self.dump().items() if value in text or value.encode().hex() in text}

@@ -1,10 +1,10 @@
 """A gate that was waived for an erasure still stops a wrong fix."""
 
 import pytest
+from ratchet.protocol.revisions.waivers import columns_read
 
 from ratchet import Condition, Json
 from ratchet.errors import Refused
-from ratchet.protocol.revisions.waivers import columns_read
 from ratchet.testing import Record
 
 from .sandbox import ALICE, BOB, LATEST, ORDERS, order, spec_of

@@ -59,5 +59,3 @@ class Manifest:
     txid: int
     contents: Contents
     kept_at: datetime | None = None
-    omitted: tuple[tuple[int, int], ...] = ()
-    """The partition and offset of the records that the preview of an erasure leaves out."""

@@ -16,6 +16,7 @@ from sqlalchemy import ColumnElement, Connection, Executable, exists, func, or_,
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.schema import kept_manifests, pipelines
 from ratchet.ledger.schema import record_erasures as table
+from ratchet.values.record_set import RecordSet
 from ratchet.values.txids import Txids
 
 Position = tuple[int, int]
@@ -133,6 +134,17 @@ def count(conn: Connection, pipeline: str, txid: int) -> int:
     return int(conn.scalar(query) or 0)
 
 
+def positions(conn: Connection, pipeline: str, txid: int) -> RecordSet:
+    """Return all records that were ever erased from a transaction."""
+    entries: Sequence[dict[str, list[int]]] = _offsets(conn, pipeline, txid).scalars().all()
+    return RecordSet.of((int(number), at) for each in entries for number in each for at in each[number])
+
+
+@Prebuilt
+def _offsets(pipeline: Param, txid: Param) -> Executable:
+    return select(_c.offsets).where(_c.pipeline == pipeline, _c.txid == txid)
+
+
 def offsets_in(conn: Connection, pipeline: str, source: int, partition: int, wanted: range) -> set[int]:
     """Return the erased offsets in a range of one partition."""
     query = select(_c.offsets[str(partition)]).where(_c.pipeline == pipeline, _c.source == source)
@@ -162,7 +174,7 @@ def incomplete(conn: Connection, pipeline: str) -> list[Entry]:
 
 
 def mark_replayed(conn: Connection, pipeline: str, txid: int) -> bool:
-    """Record a full replay that has just been committed, and return whether it has applied an erasure.
+    """Record a replay or erasure that has just been committed, and return whether it has removed erased records.
 
     The erasure has fenced every replay that began before it.
     """

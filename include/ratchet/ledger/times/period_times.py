@@ -12,6 +12,7 @@ from sqlalchemy.dialects.postgresql.ranges import MultiRange, Range
 from ratchet.ledger.schema import heads, pipelines, slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.times.cutoff import Cutoff
+from ratchet.ledger.transactions import is_erasure_row
 from ratchet.values.time_spans import Spans, merged, to_micros
 from ratchet.values.txids import Txids
 
@@ -27,7 +28,9 @@ def loaded(conn: Connection, pipeline: str, column: str, txids: Txids, revision:
     is_vote = and_(_S.pipeline == _T.pipeline, _S.txid == _T.txid, _S.epoch == _T.epoch, _S.records > 0)
     query = select(_T.cutoff, _S.event_times).join(slices, is_vote)
     spans: list[tuple[int, int]] = []
-    for stored, vote in conn.execute(query.where(_is_commit(pipeline, txids), _T.revision >= revision)):
+    for stored, vote in conn.execute(
+        query.where(_is_commit(pipeline, txids), _T.revision >= revision, ~is_erasure_row())
+    ):
         cutoff = Cutoff.from_json(stored)
         start = to_micros(cutoff.time) if cutoff and cutoff.column == column else NO_START
         # A vote from before this column closed periods may have measured it as event_time.

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from zoneinfo import ZoneInfo
+
+from sqlalchemy.dialects.postgresql import MultiRange, Range
 
 END_OF_TIME = datetime(9999, 1, 1, tzinfo=UTC)
 
@@ -28,3 +31,41 @@ class Period:
             f"{each.astimezone(zone):%Y-%m-%d %H:%M:%S}".removesuffix(":00") for each in (self.start, self.end)
         )
         return f"{start} until {end} ({timezone})"
+
+
+Periods = tuple[Period, ...]
+"""Ascending periods with gaps between them."""
+
+ALL_TIME: Periods = (Period(datetime(2, 1, 1, tzinfo=UTC), END_OF_TIME),)
+
+
+def as_options(period: Period) -> str:
+    """Return the options of `ratchet replay` that select a period."""
+    return f"--from-time {period.start:%Y-%m-%dT%H:%M:%SZ} --to-time {period.end:%Y-%m-%dT%H:%M:%SZ}"
+
+
+def union(periods: Iterable[Period]) -> Periods:
+    result: list[Period] = []
+    for each in sorted(periods, key=lambda period: period.start):
+        if result and each.start <= result[-1].end:
+            result[-1] = Period(result[-1].start, max(result[-1].end, each.end))
+        elif each.start < each.end:
+            result.append(each)
+    return tuple(result)
+
+
+def covers(periods: Periods | None, other: Periods | None) -> bool:
+    """Return whether `periods` contain all of `other`. None stands for every record."""
+    return periods is None or (other is not None and union([*periods, *other]) == periods)
+
+
+def overlap(one: Periods, other: Periods) -> bool:
+    return any(a.start < b.end and b.start < a.end for a in one for b in other)
+
+
+def to_ranges(periods: Periods | None) -> MultiRange[datetime] | None:
+    return None if periods is None else MultiRange(Range(each.start, each.end) for each in periods)
+
+
+def from_ranges(ranges: Iterable[Range[datetime]] | None) -> Periods | None:
+    return None if ranges is None else tuple(Period(r.lower, r.upper) for r in ranges if r.lower and r.upper)

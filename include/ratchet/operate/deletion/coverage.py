@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from sqlalchemy import Connection, select
@@ -12,11 +12,14 @@ from ratchet.ledger.records import kept, record_erasures
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import Periods
 from ratchet.ledger.work import clause
 from ratchet.operate.deletion.record_search import Search
 from ratchet.protocol.kept import erasures
 from ratchet.protocol.kept.kept_horizon import first_to_copy
-from ratchet.protocol.revisions.eligibility import Eligibility, Reason
+from ratchet.protocol.revisions import partial
+from ratchet.protocol.revisions.eligibility import Eligibility, Reason, Refusal
+from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
 
@@ -42,6 +45,8 @@ class Coverage:
     """The replays that this command requests."""
     obstacles: Mapping[int, Reason]
     """The replays that it gives up."""
+    whole: tuple[int, ...] = ()
+    """Those of `to_queue` that process their other records again, because a direct sink cannot keep their rows."""
 
     @property
     def unreachable(self) -> Txids:
@@ -49,16 +54,22 @@ class Coverage:
         return self.unkept | self.unreplayable
 
 
-def classify(conn: Connection, search: Search, current: Line) -> Coverage:
+def classify(conn: Connection, search: Search, current: Line, *, allow_whole: bool = False) -> Coverage:
     """Raises NotRevisable if a replay has an obstacle that the operator can remove."""
     spec, head, wanted, t = search.spec, search.line.head, search.conditions.txids, transactions.c
     earlier = record_erasures.unreplayed(conn, spec.name)
     stopped = earlier - erasures.in_progress(conn, spec.name, list(earlier))
     txids = sorted({*stopped, *(each.txid for each in search.matches)})
-    refusals = Eligibility(conn, spec, current, selected=txids).refusals(txids, allow_repairs=False) if txids else {}
+    refusals, whole = _refusals(conn, spec, current, txids, ()), list[int]()
+    if allow_whole:
+        obstacles = list(partial.obstacles(conn, spec, txids))
+        only_direct = {txid for txid, *_ in obstacles} - {txid for txid, sink, _ in obstacles if not sink.is_direct}
+        whole = sorted(txid for txid in only_direct if refusals[txid].reason is Reason.NOT_IN_PART)
+        refusals = {txid: each for txid, each in refusals.items() if txid not in whole}
+        refusals |= _refusals(conn, spec, current, whole, None)
     if blocked := sorted(txid for txid, each in refusals.items() if each.reason not in _PERMANENT):
         raise NotRevisable(
-            f"{spec.name}: nothing was erased, because {spans(blocked)} cannot be replayed: "
+            f"{spec.name}: nothing was erased, because {spans(blocked)} cannot be revised: "
             f"{clause(refusals[blocked[0]].message)}."
         )
     replayed = (earlier | Txids.of(txids)) - Txids.of(refusals)
@@ -76,4 +87,12 @@ def classify(conn: Connection, search: Search, current: Line) -> Coverage:
         voided=voided,
         to_queue=tuple(txid for txid in txids if txid not in refusals),
         obstacles={txid: each.reason for txid, each in refusals.items()},
+        whole=tuple(whole),
     )
+
+
+def _refusals(
+    conn: Connection, spec: Pipeline, line: Line, txids: Sequence[int], periods: Periods | None
+) -> dict[int, Refusal]:
+    eligibility = Eligibility(conn, spec, line, selected=txids, periods=periods)
+    return eligibility.refusals(txids, allow_repairs=False) if txids else {}

@@ -64,8 +64,8 @@ class Erased:
     topics: dict[str, int] = field(default_factory=dict[str, int])
     """The erased records by topic. This and the following fields apply to kept records, which `rows` then counts."""
     replays: tuple[int, ...] = ()
-    stale: tuple[int, ...] = ()
-    """The replays that also apply other code than their transactions were committed with."""
+    whole: tuple[int, ...] = ()
+    """The transactions whose other records are processed again."""
     pending: tuple[str, ...] = ()
     """What this erasure and earlier ones still wait for."""
     warnings: tuple[str, ...] = ()

@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from sqlalchemy import Connection
 
+from ratchet.destinations.reader import reading
 from ratchet.errors import IllegalMove, SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_rows, read_line
@@ -18,7 +19,7 @@ from ratchet.ledger.work import counted
 from ratchet.operate.deletion.erase import Erased, check_published, record
 from ratchet.operate.delivery.destinations import known_destination
 from ratchet.operate.verification.direct import direct_layout
-from ratchet.operate.verification.reading import reading, scan, source_lookup
+from ratchet.operate.verification.reading import scan, source_lookup
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.protocol.revisions.applied import newest_applied, voted_of
 from ratchet.sinks import erasures

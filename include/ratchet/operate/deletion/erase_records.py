@@ -1,4 +1,4 @@
-"""`ratchet erase NAME kept_records`: remove matching kept records, and queue the replays that update the sinks."""
+"""`ratchet erase NAME kept_records`: remove matching kept records, and queue the removal of their rows."""
 
 # PyArrow has no type annotations.
 # pyright: reportUnknownMemberType=false, reportUnknownParameterType=false, reportUnknownLambdaType=false
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from itertools import product
 from types import MappingProxyType
 
 import numpy as np
@@ -15,7 +16,7 @@ import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]
 from sqlalchemy import Connection, func
 
 from ratchet.errors import IllegalMove, NotRevisable, SettingsError
-from ratchet.ledger import history, steps
+from ratchet.ledger import history, row_chunks, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.records import kept, kept_copies, record_erasures
 from ratchet.ledger.records.record_erasures import Position
@@ -35,25 +36,24 @@ from ratchet.operate.deletion.remaining_copies import KEPT_RECORDS
 from ratchet.operate.deletion.shortfalls import Shortfalls
 from ratchet.operate.deletion.sink_check import Findings, SinkCheck, count_rows
 from ratchet.operate.replays.advice import lookup_warning
-from ratchet.operate.snapshot.versions import summaries
+from ratchet.operate.verification.chunks import is_damaged
 from ratchet.protocol import orphans
-from ratchet.protocol.gate_kinds import Condition
 from ratchet.protocol.kept import erasures, remaining_rows
 from ratchet.protocol.kept.kept_horizon import first_to_copy
 from ratchet.protocol.offsets.generations import source_of
-from ratchet.protocol.revisions import replays
-from ratchet.protocol.revisions.eligibility import Reason
+from ratchet.protocol.revisions import partial, replays
+from ratchet.protocol.revisions.applied import voted_of
+from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.schema import validation
 from ratchet.sinks.upsert import Upsert
 from ratchet.source.kept import writer
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.spans import spans
-from ratchet.values.txids import Txids
 
 Preview = Callable[[Erased, Mapping[int, Sequence[Position]]], Erased]
 """Adds the effects of a plan's replays to it, given the positions of the records to erase."""
-_FENCED = "kept records were erased, so a new replay replaces it"
+_FENCED = "kept records were erased, so it starts again"
 
 
 def erase_records(
@@ -66,19 +66,20 @@ def erase_records(
     *,
     endpoints: Mapping[str, Endpoint] = MappingProxyType({}),
     dry_run: bool = False,
+    whole: bool = False,
     confirm: Callable[[Erased], object] | None = None,
     preview: Preview | None = None,
 ) -> Erased:
     """Erase the kept records that match every condition of `key`, in one database transaction.
 
     The replays of earlier erasures that were cancelled or given up are queued again. `confirm` gets the plan before
-    anything changes, and may raise an exception to stop it. A dry run calls `preview`.
+    anything changes, and may raise an exception to stop it. A dry run calls `preview`. With `whole`, a transaction
+    whose other rows a direct sink cannot keep is replayed.
 
     Raises:
         SettingsError: A condition or the reason is invalid, or the spec is not migrated.
         IllegalMove: The match is ambiguous, or a record also has other customers' rows.
-        NotRevisable: A replay has an obstacle that the operator can remove, could clear a removed column or
-            restore a deleted row, or cannot be checked for lost values.
+        NotRevisable: A transaction has an obstacle that the operator can remove.
         KeptRecordsDamaged: A transaction could not be searched.
     """
     with ledger.snapshot() as conn:
@@ -93,14 +94,14 @@ def erase_records(
     search.run()
     _check_matches(search)
     say(f"{spec.name}: checking the sinks")
-    with ledger.snapshot() as conn:
-        check = SinkCheck(conn, search, _coverage(conn, search))
+    with ledger.snapshot(temporary_tables=True) as conn:
+        coverage = _coverage(conn, search, whole)
+        _check_chunks(conn, spec, coverage)
+        check = SinkCheck(conn, search, coverage)
         check.keep_needed_deletions()
-        coverage = _coverage(conn, search)
+        coverage = _coverage(conn, search, whole)
         findings = check.findings(coverage)
-        check_formats(conn, spec, coverage.to_queue, endpoints)
-        _check_columns(spec.name, check.cleared_columns())
-        _check_deletions(spec.name, Txids.of(txid for each in findings for txid in check.unlisted_reverts(each)))
+        check_formats(conn, spec, coverage.whole, endpoints)
         plan = _plan(conn, search, tuple(key), coverage, findings)
     if dry_run:
         return preview(plan, search.by_txid()) if preview and plan.replays else plan
@@ -110,7 +111,7 @@ def erase_records(
         # The chunks of an unfinished copy from Kafka could not be searched.
         kept_copies.restart_partial(conn, spec.name)
         masked = _rewrite(conn, search, findings, say)
-        _apply(conn, search, plan, coverage.obstacles, reason, who)
+        _apply(conn, search, plan, coverage, reason, who)
         for each in masked:
             record_erasures.record_masked(conn, spec.name, *each)
         _record_findings(conn, spec, coverage, findings, reason, who)
@@ -128,7 +129,7 @@ def summarize(result: Erased) -> list[str]:
         topics = ", ".join(f"{count:,} from topic {topic}" for topic, count in result.topics.items())
         lines = [f"{erased} {counted(sum(result.rows.values()), 'kept record')} of {spans(result.rows)} ({topics})"]
     if result.replays:
-        lines.append(f"{queued} a replay of {spans(result.replays)}, which updates the sinks and destinations")
+        lines.append(f"{queued} the removal of the rows of {spans(result.replays)} from the sinks and destinations")
     lines += result.effects
     lines += [*(f"WARNING: {each}" for each in result.warnings), *(f"INCOMPLETE: {each}" for each in result.problems)]
     return [f"{result.pipeline}: {line}" for line in lines]
@@ -167,26 +168,18 @@ def _check_matches(search: Search) -> None:
         )
 
 
-def _coverage(conn: Connection, search: Search) -> Coverage:
-    return classify(conn, search, _checked(conn, search.spec, read_line(conn, search.spec.name)))
+def _coverage(conn: Connection, search: Search, whole: bool) -> Coverage:
+    line = _checked(conn, search.spec, read_line(conn, search.spec.name))
+    return classify(conn, search, line, allow_whole=whole)
 
 
-def _check_columns(pipeline: str, cleared: Mapping[str, Sequence[int]]) -> None:
-    if txids := Txids.of(txid for each in cleared.values() for txid in each):
-        raise NotRevisable(
-            f"{pipeline}: nothing was erased, because the replay of {spans(txids)} would clear the removed column "
-            f"{', '.join(cleared)} in other rows. Declare it again, or give up its values with `ratchet replay "
-            f"{pipeline} --from {txids.first} --to {txids.last} --reason …`, and repeat the command."
-        )
-
-
-def _check_deletions(pipeline: str, txids: Txids) -> None:
-    if txids:
-        raise NotRevisable(
-            f"{pipeline}: nothing was erased, because a key would revert to a row that the customer may have deleted "
-            f"in {spans(txids)}. Run `ratchet replay {pipeline} --from {txids.first} --to {txids.last} --reason …`, "
-            "which records the deletions, and repeat the command when it has committed."
-        )
+def _check_chunks(conn: Connection, spec: Pipeline, coverage: Coverage) -> None:
+    for sink, txid in product((each for each in sinks_of(spec) if each.key_columns), coverage.to_queue):
+        if (committed := voted_of(conn, spec.name, sink, txid)) and is_damaged(conn, spec.name, sink.name, committed):
+            raise NotRevisable(
+                f"{spec.name}: nothing was erased, because a row chunk of {sink.name} in transaction {txid} is "
+                f"damaged. {partial.advice(spec, txid, sink, is_erasure=True)}."
+            )
 
 
 def _plan(
@@ -194,18 +187,9 @@ def _plan(
 ) -> Erased:
     spec, line, wanted = search.spec, search.line, coverage.to_queue
     shortfalls = Shortfalls(search, coverage, findings)
-    warnings = [each.removeprefix("WARNING: ") for each in lookup_warning(spec) if wanted]
-    if stale := tuple(summaries(conn, spec, wanted, only_stale=True)):
-        warnings.append(
-            f"the replays also apply code version {spec.code_hash} to all other records of {spans(stale)}. Preview "
-            "that with --dry-run"
-        )
-        if search.needed_deletions.count:
-            warnings.append("other code can turn a kept deletion into a row. Repeat the command after the replays")
-        if any(isinstance(gate, Condition) for gate in spec.gates):
-            warnings.append(
-                "with other code, each Condition must hold without the erased records. If in doubt, replay first"
-            )
+    warnings = [each.removeprefix("WARNING: ") for each in lookup_warning(spec) if coverage.whole]
+    if coverage.whole:
+        warnings.append(f"all other records of {spans(coverage.whole)} are processed again, with {spec.code_hash}")
     return Erased(
         spec.name,
         KEPT_RECORDS,
@@ -217,7 +201,7 @@ def _plan(
         copies=(*shortfalls.hidden_versions(), *copies_after(conn, search, coverage)),
         topics=search.by_topic(),
         replays=wanted,
-        stale=stale,
+        whole=coverage.whole,
         pending=_pending(conn, spec),
         warnings=(*warnings, *shortfalls.warnings()),
         problems=tuple(shortfalls.problems()),
@@ -248,31 +232,31 @@ def _rewrite(
     return masked
 
 
-def _apply(
-    conn: Connection, search: Search, plan: Erased, impossible: Mapping[int, Reason], reason: str, who: str
-) -> None:
+def _apply(conn: Connection, search: Search, plan: Erased, planned: Coverage, reason: str, who: str) -> None:
     spec, name, matches = search.spec, search.spec.name, search.by_txid()
     lock_pipeline(conn, name)
-    coverage = _coverage(conn, search)
-    if coverage.obstacles.keys() != impossible.keys():
+    coverage, impossible = _coverage(conn, search, bool(planned.whole)), planned.obstacles
+    if (coverage.obstacles.keys(), coverage.whole) != (impossible.keys(), planned.whole):
         raise _changed(name)
     for txid, positions in matches.items():
         detail = {"why": reason, "sink": KEPT_RECORDS, "columns": sorted(plan.columns), "rows": len(positions)}
         history.record(conn, read_transaction(conn, name, txid, lock=True), who=who, move=MOVE, detail=detail)
         record_erasures.record(conn, name, txid, source_of(conn, name, txid), positions, who, reason)
+        revised = [] if txid in impossible else [sink.name for sink in sinks_of(spec)]
+        row_chunks.discard(conn, name, txid, txid, except_sinks=revised)
     for txid in impossible:
         record_erasures.abandon(conn, name, txid)
     fenced = [_fence(conn, row, who) for row in replays.running(conn, name, list(matches))]
-    replays.enqueue(conn, spec, coverage.to_queue, who, reason)
     for row in (each for each in fenced if each.txid not in impossible):
-        # The new replay takes over the operator's decisions about the one that it replaces.
-        # A release accepts a loss only in its dead letters.
-        if row.may_lose_values and row.releases is None and row.code_hash == spec.code_hash:
-            replays.enqueue(conn, spec, [row.txid], who, reason, accept_loss=True)
+        # The revision starts again, with the operator's decisions about it.
+        accept_loss = row.may_lose_values and row.code_hash == spec.code_hash
+        replays.enqueue(conn, spec, [row.txid], who, reason, row.releases, accept_loss=accept_loss, periods=row.periods)
         if row.fills_gaps:
             replays.fill_accepted_gaps(conn, name, [row.txid])
         if row.cutoff is None and read_transaction(conn, name, row.txid).cutoff:
             replays.admit_late(conn, name, [row.txid], who, reason)
+    replays.enqueue(conn, spec, set(coverage.to_queue) - set(coverage.whole), who, reason, periods=())
+    replays.enqueue(conn, spec, coverage.whole, who, reason)
     steps.clear_refusals(conn, name)
 
 

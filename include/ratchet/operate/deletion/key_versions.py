@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
 import sqlalchemy as sa
-from sqlalchemy import ColumnElement, Connection, Text, cast, func, select
-from sqlalchemy.dialects.postgresql import ARRAY
+from sqlalchemy import ColumnElement, Connection, Table, Text, cast, func, select
 
 from ratchet.errors import IllegalMove
 from ratchet.ledger.requests import among
-from ratchet.operate.deletion.record_keys import TextRows, Versioned, version_columns
 from ratchet.operate.deletion.record_search import Location
 from ratchet.protocol.kept.remaining_rows import LOCATION, Query, at_locations
 from ratchet.protocol.revisions.applied import voted_of
+from ratchet.sinks import chunks
 from ratchet.sinks.change_table import ChangeTable
-from ratchet.sinks.keys import same_keys
+from ratchet.sinks.first import First
+from ratchet.sinks.keys import count_rows, same_keys
 from ratchet.sinks.planning import lookup, opaque
-from ratchet.sinks.types import DELETED
+from ratchet.sinks.revisions import comparison
+from ratchet.sinks.types import DELETED, POSITION, TXID
 from ratchet.sinks.upsert import Upsert
+
+Versioned = First | Upsert
+"""A sink in which one of a key's rows hides the others."""
 
 Key = tuple[str | None, ...]
 """The values of a sink's key, as text."""
@@ -32,7 +36,7 @@ class Version(NamedTuple):
     has_value: bool
     """The stored row has the values of the erasure's conditions."""
     is_stored: bool
-    is_recomputed: bool
+    """The version is in the delta table, and not in a chunk."""
 
 
 class Masked(NamedTuple):
@@ -44,76 +48,67 @@ class Masked(NamedTuple):
     difference: int
 
 
+def load_chunks(conn: Connection, pipeline: str, sink: Versioned, txids: Iterable[int]) -> Table:
+    """Return a temporary table with the versions that lost against another one of their transaction."""
+    table = comparison.create_candidate_table(conn, sink)
+    for committed in filter(None, (voted_of(conn, pipeline, sink, txid) for txid in txids)):
+        for rows, _ in chunks.read(conn, pipeline, sink, committed):
+            comparison.copy(conn, table, sink, committed.txid, comparison.as_copy_data(sink, rows))
+    count_rows(conn, table)
+    return table
+
+
 def read(
     conn: Connection,
     sink: Versioned,
     head: int,
     locations: Collection[Location],
     has_value: ColumnElement[bool],
-    recomputed: TextRows,
+    in_chunks: Table,
 ) -> Iterator[tuple[Key, list[Version]]]:
     """Yield the keys of these records and rows, each with its versions. The winner is the first."""
-    deltas, keys, columns = sink.delta, sink.key_names, version_columns(sink)
-    delta_columns = {each.name: deltas.c.get(each.name, sa.false()) for each in columns}
-    arrays = {name: func.unnest(cast(recomputed[name], ARRAY(Text))) for name in delta_columns}
-    computed = select(*(cast(arrays[name], each.type).label(name) for name, each in delta_columns.items())).cte(
-        "computed"
-    )
+    deltas, keys = sink.delta, sink.key_names
+    order = [sink.order] if isinstance(sink, Upsert) and sink.order else []
+    names = [*keys, *order, *(each.name for each in (*POSITION, TXID, DELETED))]
     touched = sa.union(
         select(*deltas.c[*keys]).where(has_value, deltas.c._txid <= head),
-        select(*at_locations(select(*deltas.c[*keys, *LOCATION]), locations).subquery().c[*keys]),
-        select(*computed.c[*keys]),
+        *(
+            select(*at_locations(select(*rows.c[*keys, *LOCATION]), locations).subquery().c[*keys])
+            for rows in (deltas, in_chunks)
+        ),
     ).cte("touched")
     stored = select(
-        *(each.label(name) for name, each in delta_columns.items()),
+        *(deltas.c.get(name, sa.false()).label(name) for name in names),
         func.coalesce(has_value, False).label("_has_value"),
         sa.true().label("_is_stored"),
     ).where(opaque(deltas.c._txid) <= head)
     searches = (stored.where(same_key) for same_key in same_keys(deltas, touched, keys))
-    both = sa.union_all(lookup(touched, *searches), select(computed, sa.false(), sa.false())).subquery("both")
-    identity = both.c[*keys, *LOCATION, "_n"]
-    # A stored row takes precedence over its recomputation.
-    number = func.row_number().over(partition_by=[*identity], order_by=both.c._is_stored.desc())
-    is_recomputed = func.bool_or(~both.c._is_stored).over(partition_by=[*identity])
-    rows = select(both, number.label("_number"), is_recomputed.label("_is_recomputed")).subquery("versions")
-    flags = rows.c[DELETED.name, "_has_value", "_is_stored", "_is_recomputed"]
+    lost = select(*(in_chunks.c.get(name, sa.false()) for name in names), sa.false(), sa.false())
+    others = (lost.join(touched, same_key) for same_key in same_keys(in_chunks, touched, keys))
+    rows = sa.union_all(lookup(touched, *searches), *others).subquery("versions")
+    flags = rows.c[DELETED.name, "_has_value", "_is_stored"]
     query = select(*rows.c[LOCATION], *flags, *(cast(each, Text).label(None) for each in rows.c[*keys]))
-    return _by_key(conn, query.where(rows.c._number == 1).order_by(*rows.c[*keys], *sink.precedence(rows)))
+    return _by_key(conn, query.order_by(*rows.c[*keys], *sink.precedence(rows)))
 
 
 def _by_key(conn: Connection, query: Query) -> Iterator[tuple[Key, list[Version]]]:
     result = map(list, conn.execute(query, execution_options={"yield_per": 10_000}))
-    for key, versions in groupby(result, key=lambda row: tuple(row[7:])):
-        yield key, [Version(Location(*row[:3]), *row[3:7]) for row in versions]
+    for key, versions in groupby(result, key=lambda row: tuple(row[6:])):
+        yield key, [Version(Location(*row[:3]), *row[3:6]) for row in versions]
 
 
-def needed_deletions(
-    versions: Sequence[Version], is_erased: Callable[[Location], bool], *, is_order_guessed: bool
-) -> Iterator[Location]:
-    """Yield the erased deletions that hide, or may hide, a row that stays."""
-    hides_survivor = hides_row = False
-    survivors = surviving_rows(versions, is_erased) if is_order_guessed else []
+def needed_deletions(versions: Sequence[Version], is_erased: Callable[[Location], bool]) -> Iterator[Location]:
+    """Yield the erased deletions that hide a row that stays."""
+    hides_survivor = False
     for version in reversed(versions):
-        hides_row |= not version.is_deletion
         if not is_erased(version.at):
-            # A deletion that is not stored may be a dead letter.
-            hides_survivor = not version.is_deletion or (hides_survivor and not version.is_stored)
-        elif version.is_deletion:
-            may_hide = any(not (each.is_stored and version.is_stored) for each in survivors)
-            if hides_survivor or may_hide or not (hides_row or version.is_recomputed):
-                yield version.at
-
-
-def surviving_rows(versions: Sequence[Version], is_erased: Callable[[Location], bool]) -> list[Version]:
-    return [each for each in versions if not (each.is_deletion or is_erased(each.at))]
+            hides_survivor = not version.is_deletion
+        elif version.is_deletion and hides_survivor:
+            yield version.at
 
 
 def superseded_rows(versions: Sequence[Version], is_erased: Callable[[Location], bool]) -> list[Location]:
-    """Return the erased rows that another version hides.
-
-    Any of them may have been deleted: a delta lacks a deletion that its own transaction has superseded, and the
-    votes may not list it.
-    """
+    """Return the erased rows of the deltas that another version hides."""
     stored = [each for each in versions if each.is_stored]
     return [each.at for each in stored[1:] if is_erased(each.at) and not each.is_deletion]
 

@@ -29,7 +29,7 @@ from sqlalchemy import (
 )
 
 from ratchet.errors import IllegalMove, NotRevisable
-from ratchet.ledger import history
+from ratchet.ledger import history, row_chunks
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line, Prune
 from ratchet.ledger.schema import (
@@ -264,6 +264,7 @@ def _delete_batch(conn: Connection, spec: Pipeline, number: int) -> Prune:
     time_ranges.prune(conn, spec, progress, until)
     for table in (transactions, slices):
         take(table, *_between(table, progress, progress.reached, until))
+    row_chunks.discard(conn, spec.name, 0, until)
     conn.execute(delete(replays).where(*_between(replays, progress, 0, until)))
     if spec.keep_history is not None:
         # The limit spreads out the runs that were left by prunes without keep_history.

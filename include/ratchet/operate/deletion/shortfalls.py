@@ -63,12 +63,6 @@ class Shortfalls:
                 f"no replay reaches {spans(self.coverage.unreachable)}, and these conditions cannot search "
                 f"{unchecked}. Check those rows yourself"
             )
-        for each in (each for each in self.findings if each.lacks_keys and search.matches):
-            advice = f", or deleted. If the transform deletes rows, replay {spans(each.unlisted)} before you erase"
-            yield (
-                f"the command cannot compute the keys of {each.sink.name}, so a key may revert to a row that the "
-                f"customer has overwritten in the same transaction{advice if each.unlisted else ''}"
-            )
         if doubtful := sum(each.count for each in (search.other_case, search.before, search.replaced)):
             yield f"{counted(doubtful, 'other kept record')} may be the customer's; see the remaining copies"
         for topic in search.line.topics.names:
@@ -126,11 +120,9 @@ class Shortfalls:
         return self.search.conditions.offset is None and (is_kafka_key or findings.reverted > 0)
 
     def _shared(self, findings: Findings) -> str:
-        # The prediction lacks a kept deletion whose key is unknown.
-        verb = "may" if self.search.needed_deletions.count else "will"
         return (
             f"in {findings.sink.name}, {counted(len(findings.shared), 'key keeps', 'keys keep')} versions that do not "
-            f"match, and {counted(findings.reverted, 'row')} {verb} revert. Unless they are another "
+            f"match, and {counted(findings.reverted, 'row')} will revert. Unless they are another "
             f"person's, erase them too: {self._commands(self._whole_key(findings, row) for row in findings.shared)}"
         )
 

@@ -6,31 +6,26 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 import sqlalchemy as sa
-from sqlalchemy import ColumnElement, Connection, Table, Text, cast, func, select
+from sqlalchemy import ColumnElement, Connection, Table, Text, cast, select
 
 from ratchet.errors import SettingsError
 from ratchet.ledger.records import record_erasures
-from ratchet.operate.deletion import key_versions, record_keys
+from ratchet.operate.deletion import key_versions
 from ratchet.operate.deletion.coverage import Coverage
-from ratchet.operate.deletion.key_versions import Key, Version
+from ratchet.operate.deletion.key_versions import Key, Version, Versioned
 from ratchet.operate.deletion.record_conditions import Conditions, sql_text
-from ratchet.operate.deletion.record_keys import Versioned
 from ratchet.operate.deletion.record_search import Location, Search
-from ratchet.operate.snapshot.versions import summaries
 from ratchet.protocol import sink_gaps
-from ratchet.protocol.kept.remaining_rows import LOCATION, at_locations, existing
-from ratchet.protocol.revisions.applied import voted_of
+from ratchet.protocol.kept.remaining_rows import LOCATION, existing
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import key_hash
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
-from ratchet.sinks.revisions import comparison
 from ratchet.sinks.upsert import Upsert
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS
@@ -67,23 +62,22 @@ class Findings:
     """The erased rows that another version hides."""
     renamed: Sequence[Findings] = ()
     """The rows that have the values in columns that the transform has added."""
-    lacks_keys: bool = False
-    """The versions that the deltas lack are unknown."""
-    unlisted: Txids = field(default_factory=Txids)
-    """The transactions whose deletions are neither listed in their votes nor recomputed."""
     absent: list[Location] = field(default_factory=list[Location])
     """The last row of each key that an erased record hides for good, because its replay was given up."""
 
 
 class SinkCheck:
-    """Reads the sinks in one snapshot."""
+    """Reads the sinks in one snapshot, which allows temporary tables."""
 
     def __init__(self, conn: Connection, search: Search, coverage: Coverage):
         self._conn, self._search, self._spec, self._coverage = conn, search, search.spec, coverage
         self._selected = set(search.matches)
         self._earlier = {Location(*each) for each in record_erasures.unreplayed_records(conn, search.spec.name)}
         self._versioned = [sink for sink in sinks_of(search.spec) if isinstance(sink, Versioned)]
-        self._recomputed = record_keys.recompute(conn, search, self._versioned)
+        self._chunks = {
+            sink.name: key_versions.load_chunks(conn, search.spec.name, sink, coverage.replayed)
+            for sink in self._versioned
+        }
 
     def keep_needed_deletions(self) -> None:
         """Remove the deletions from the matches without which an Upsert would show a row that is not erased."""
@@ -94,58 +88,20 @@ class SinkCheck:
     def findings(self, coverage: Coverage) -> list[Findings]:
         """Check every sink, given the coverage of the final matches."""
         self._coverage = coverage
-        stale = Txids.of(summaries(self._conn, self._spec, list(coverage.replayed), only_stale=True))
-        # Other code gives the rows new values.
-        ignored = stale | coverage.uncopied | coverage.unselected
+        ignored = coverage.uncopied | coverage.unselected
         return [self._check(sink, ignored) for sink in sinks_of(self._spec)]
-
-    def cleared_columns(self) -> dict[str, list[int]]:
-        """Return the removed columns in which the replays would clear values of other records, with their txids."""
-        conn, name, result = self._conn, self._spec.name, dict[str, list[int]]()
-        for sink in (each for each in sinks_of(self._spec) if isinstance(each, Kept) and each.name != DEAD_LETTERS):
-            for txid in self._coverage.to_queue:
-                for column, count in comparison.cleared_values(
-                    conn, name, sink, voted_of(conn, name, sink, txid)
-                ).items():
-                    rows = sink.rows_of(name, txid).with_only_columns(*sink.rows_table.c[LOCATION])
-                    erased = [at for at in (*self._search.matches, *self._earlier) if at.txid == txid]
-                    own = at_locations(rows.where(sa.column(column).is_not(None)), erased).subquery()
-                    if count > conn.execute(select(func.count()).select_from(own)).scalar_one():
-                        result.setdefault(f"{sink.name}.{column}", []).append(txid)
-        return result
-
-    def unlisted_reverts(self, findings: Findings) -> Txids:
-        """Return the transactions in which an unknown deletion may hide the row to which a key would revert."""
-        if not (findings.reverted and isinstance(findings.sink, Upsert) and self._search.conditions.offset is None):
-            return Txids()
-        guessed = set(filter(self._is_erased, self._recomputed[findings.sink.name].guessed))
-        stored = self._conn.execute(at_locations(select(*findings.sink.delta.c[LOCATION]), guessed))
-        return findings.unlisted & Txids.of(at.txid for at in guessed - set(map(tuple, stored)))
 
     def _needed(self) -> Iterator[Location]:
         for sink in (each for each in self._versioned if isinstance(each, Upsert) and self._search.matches):
-            is_guessed = bool(sink.order and self._recomputed[sink.name].guessed)
-            stored, recomputed, shared = defaultdict[object, set[Key]](set), set[tuple[Location, Key]](), set[Key]()
-            for key, versions in self._versions(sink, sa.false()):
-                yield from key_versions.needed_deletions(versions, self._is_erased, is_order_guessed=is_guessed)
-                for each in (each for each in versions if each.is_stored):
-                    stored[each.at, each.is_deletion].add(key)
-                recomputed.update((each.at, key) for each in versions if each.is_recomputed)
-                shared.update([key] if key_versions.surviving_rows(versions, self._is_erased) else [])
-            # The loop above has not seen a listed deletion whose key is unknown or was guessed wrongly.
-            for txid in self._search.by_txid():
-                for listed in record_keys.listed_versions(self._conn, self._spec.name, sink, txid) or ():
-                    keys = {key for each in listed for key in stored.get(each, ())}
-                    if not keys or keys & shared or not all(flag or self._is_erased(at) for at, flag in listed):
-                        erased = (at for at, flag in listed if flag and self._is_erased(at))
-                        yield from (at for at in erased if all((at, key) not in recomputed for key in keys))
+            for _, versions in self._versions(sink, sa.false()):
+                yield from key_versions.needed_deletions(versions, self._is_erased)
 
     def _is_erased(self, at: Location) -> bool:
         return (at in self._search.matches or at in self._earlier) and at.txid in self._coverage.replayed
 
     def _versions(self, sink: Versioned, has_value: ColumnElement[bool]) -> Iterator[tuple[Key, list[Version]]]:
         head, locations = self._search.line.head, self._selected | self._earlier
-        return key_versions.read(self._conn, sink, head, locations, has_value, self._recomputed[sink.name].rows)
+        return key_versions.read(self._conn, sink, head, locations, has_value, self._chunks[sink.name])
 
     def _check(self, sink: Sink, ignored: Txids) -> Findings:
         is_relevant = self._is_relevant(sink)
@@ -167,10 +123,6 @@ class SinkCheck:
     def _find(self, sink: Sink, values: dict[str, str | None], ignored: Txids) -> Findings:
         result = Findings(sink, tuple(values))
         if isinstance(sink, Versioned):
-            result.lacks_keys = self._recomputed[sink.name].lacks_keys
-            guessed = {at.txid for at in self._recomputed[sink.name].guessed if sink.takes_deletions}
-            where = self._conn, self._spec.name, sink
-            result.unlisted = Txids.of(txid for txid in guessed if record_keys.listed_versions(*where, txid) is None)
             state = self._conn, self._spec, self._search.line
             skipped = {txid for txid in self._coverage.to_queue if sink.name in sink_gaps.skipped_sinks(*state, txid)}
             for key, versions in self._versions(sink, _has_values(sink.delta, values)):
@@ -219,8 +171,6 @@ class SinkCheck:
 
     def _check_key(self, result: Findings, key: Key, versions: Sequence[Version], ignored: Txids) -> None:
         result.superseded.update(key_versions.superseded_rows(versions, self._is_erased))
-        guessed = self._recomputed[result.sink.name].guessed
-        result.lacks_keys |= any(each.at in guessed and not each.is_recomputed for each in versions)
         staying = [each for each in versions if not self._is_erased(each.at)]
         winner = next((each for each in staying if each.is_stored or each.at.txid in self._coverage.replayed), None)
         own, others = list[Version](), list[Version]()

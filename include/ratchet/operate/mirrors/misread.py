@@ -11,7 +11,7 @@ from ratchet.ledger.baseline import EVERY_TOPIC
 from ratchet.ledger.schema import code_versions, dead_letters, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.topics import of_line
-from ratchet.ledger.transactions import is_repair_row
+from ratchet.ledger.transactions import is_owner
 from ratchet.operate.mirrors.mirror import Mirror
 from ratchet.protocol.mirror_state import IsRead
 from ratchet.spec.columns import Column
@@ -83,8 +83,8 @@ def is_superseded(mirror: Mirror, last: Mapping[int, Point], is_read: IsRead) ->
 
 
 def _txids(mirror: Mirror, codes: Collection[str], spans: Spans) -> Select[int]:
-    """Select the transactions within the spans whose last load or replay used one of the code versions."""
+    """Select the transactions within the spans in which a record was last processed by one of the code versions."""
     t, txids = transactions.c, [point.txid for span in spans.values() for point in span]
-    loads = t.pipeline == mirror.spec.name, t.state == State.COMMITTED, t.releases.is_(None), ~is_repair_row()
+    loads = t.pipeline == mirror.spec.name, is_owner(), t.releases.is_(None)
     query = select(t.txid).where(*loads, t.txid.between(min(txids), max(txids))).group_by(t.txid)
-    return query.having(func.max(t.revision) == func.max(t.revision).filter(t.code_hash.in_(codes)))
+    return query.where(t.code_hash.in_(codes))

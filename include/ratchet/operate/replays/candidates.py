@@ -20,7 +20,7 @@ from ratchet.sinks.lookup import all_sinks_of, date_column, sinks_of, totals_of
 from ratchet.sinks.planning import make_room
 from ratchet.sinks.port import Sink
 from ratchet.sinks.revisions import comparison
-from ratchet.sinks.revisions.comparison import SinkDifference
+from ratchet.sinks.revisions.comparison import SinkDifference, Which
 from ratchet.sinks.revisions.impact import ChangedRows, SinkImpact
 from ratchet.sinks.revisions.projection import Projection
 from ratchet.spec.pipeline import Pipeline
@@ -43,29 +43,28 @@ class Candidates:
             ):
                 self.date_columns[sink.name] = column
 
-    def spooled(self, sink: Sink, txid: int, parts: Iterator[bytes]) -> Iterator[bytes]:
-        """Yield the chunks of COPY data, and save those of a keyed sink."""
-        for part in parts:
-            if isinstance(sink, Keyed):
-                self._chunks.setdefault((sink.name, txid), []).append((self._spool.tell(), len(part)))
-                try:
-                    written = 0
-                    while written < len(part):
-                        written += self._spool.write(part[written:])
-                except OSError as error:
-                    raise SettingsError(
-                        f"{self._spec.name}: could not save the preview's rows: {error}. Point TMPDIR at a directory "
-                        "with more space, or select fewer transactions."
-                    ) from error
-            yield part
-
-    def add(self, conn: Connection, sink: Sink, txid: int, candidate: Table, difference: SinkDifference) -> None:
+    def add(
+        self, conn: Connection, sink: Sink, txid: int, candidate: Table, difference: SinkDifference, which: Which
+    ) -> None:
         """Record that a replay would replace a transaction's rows in the sink with those in `candidate`."""
         if isinstance(sink, Keyed):
             self._keyed.add((sink.name, txid))
+            self._chunks[sink.name, txid] = [self._save(part) for part in comparison.export(conn, candidate, sink)]
         elif not difference.is_same:
-            versions = comparison.appended_versions(self._spec.name, sink, candidate, txid, difference.cleared)
+            versions = comparison.appended_versions(self._spec.name, sink, candidate, txid, difference.cleared, which)
             self._appended[sink.name, txid] = ChangedRows(conn, sink, *versions).count(self.date_columns.get(sink.name))
+
+    def _save(self, part: bytes) -> tuple[int, int]:
+        position, written = self._spool.tell(), 0
+        try:
+            while written < len(part):
+                written += self._spool.write(part[written:])
+        except OSError as error:
+            raise SettingsError(
+                f"{self._spec.name}: could not save the preview's rows: {error}. Point TMPDIR at a directory with more "
+                "space, or select fewer transactions."
+            ) from error
+        return position, written
 
     def measure(self, conn: Connection, txids: Sequence[int], head: int, *, is_partial: bool) -> list[SinkImpact]:
         """Return the effect of replaying all of `txids` on each sink in PostgreSQL."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, Table, insert, literal
 from sqlalchemy.exc import DataError
 
 from ratchet.errors import (
@@ -19,7 +19,9 @@ from ratchet.errors import (
     TransformError,
 )
 from ratchet.ledger.connection import Ledger, be_patient
+from ratchet.ledger.rows import Transaction
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import ALL_TIME, Periods
 from ratchet.ledger.transactions import newest_revision, read_line
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.operate.replays import replay
@@ -28,19 +30,23 @@ from ratchet.protocol import row_limits, sink_gaps
 from ratchet.protocol.failures import first_line
 from ratchet.protocol.revisions.applied import newest_applied, newest_whole, voted_of
 from ratchet.protocol.revisions.eligibility import Eligibility
+from ratchet.protocol.revisions.partial import partly_selected
 from ratchet.protocol.versions import code_versions
-from ratchet.protocol.votes import work_of
+from ratchet.protocol.votes import selection_of, work_of
+from ratchet.sinks import chunks, delta
+from ratchet.sinks.carried import Carried
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.revisions import comparison
 from ratchet.sinks.revisions.comparison import SinkDifference
 from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.record_set import RecordSet
 
 RowConsumer = Callable[[Sink, Iterator[bytes]], None]
 """Receives a sink's rows as chunks of binary COPY data."""
-Reprocessor = Callable[[Sequence[SliceWork], RowConsumer], None]
-"""Reprocesses slices, and calls the consumer for each sink that receives rows."""
+Reprocessor = Callable[[Sequence[SliceWork], RowConsumer], RecordSet | None]
+"""Reprocesses slices, and calls the consumer for each sink that receives rows. Returns a dated replay's records."""
 DISTURBED = "changed during the comparison. Repeat the dry run."
 
 
@@ -89,23 +95,26 @@ def differences(
     accept_loss: bool = False,
     stale: bool = False,
     candidates: Candidates | None = None,
+    periods: Periods | None = None,
+    erased: RecordSet | None = None,
 ) -> Iterator[Difference | tuple[int, str]]:
     """Yield the changes that replaying each transaction from `first` to `last` would make, without applying them.
 
     Yields (txid, reason) for a transaction that would be skipped. New rows go into temporary tables, so memory is
     bounded by one Spark task's output. Gates and rules that span transactions are not evaluated. Raises NotRevisable or
     IllegalMove as a replay would. A `stale` replay fills accepted gaps. `candidates` also receives the new rows.
+    `periods` select records as in a dated replay, and the `erased` ones are left out as if they were no longer kept.
     """
     with ledger.begin() as conn:
         validation.probe(conn, spec)
         line = read_line(conn, spec.name)
         if line is None:
             raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
-        wanted, left_out = replay.revisable(Eligibility(conn, spec, line), first, last, voided=voided)
+        wanted, left_out = replay.revisable(Eligibility(conn, spec, line, periods=periods), first, last, voided=voided)
     yield from left_out
     for txid in wanted:
         try:
-            yield _compare_transaction(ledger, spec, reprocess, txid, accept_loss, stale, candidates)
+            yield _compare_transaction(ledger, spec, reprocess, txid, accept_loss, stale, candidates, periods, erased)
         except NotRevisable as error:
             yield txid, str(error)
         except (*GONE, BadRow, KeptRecordsDamaged, Refused, ReplayLoss, TransformError) as error:
@@ -122,6 +131,8 @@ def _compare_transaction(
     accept_loss: bool,
     stale: bool,
     candidates: Candidates | None,
+    periods: Periods | None,
+    erased: RecordSet | None,
 ) -> Difference:
     with ledger.begin(dry_run=True) as conn:
         be_patient(conn)
@@ -131,8 +142,13 @@ def _compare_transaction(
         work = [replace(part, limits=limits) for part in work_of(conn, spec, row)]
         if not accept_loss:
             work = [replace(part, baseline=code_versions.baseline(conn, spec, txid, part.token.slice)) for part in work]
-        eligibility = _eligibility(conn, spec)
+        eligibility = _eligibility(conn, spec, periods)
         repairs = eligibility.repairs(txid)
+        is_partial = not repairs and bool(partly_selected(conn, spec, [txid], periods))
+        if is_partial or erased:
+            dates = periods if is_partial else ALL_TIME
+            work = [_selecting(conn, spec, row, part, dates, erased or RecordSet()) for part in work]
+        stale = stale and not is_partial
         skipped = () if stale else sink_gaps.skipped_sinks(conn, spec, eligibility.line, txid)
         affected = [
             sink for sink in sinks_of(spec) if (not repairs or sink.name in repairs) and sink.name not in skipped
@@ -142,21 +158,22 @@ def _compare_transaction(
 
         def take(sink: Sink, parts: Iterator[bytes]) -> None:
             if sink.name in temporary:
-                parts = candidates.spooled(sink, txid, parts) if candidates else parts
                 comparison.copy(conn, temporary[sink.name], sink, txid, parts)
 
-        reprocess(work, take)
-        compared = [
-            replace(
-                comparison.compare(conn, spec, sink, temporary[sink.name], txid),
-                cleared=comparison.cleared_values(conn, spec.name, sink, voted_of(conn, spec.name, sink, txid)),
-            )
-            for sink in sinks
-        ]
-        if candidates:
-            for sink, difference in zip(sinks, compared, strict=True):
-                candidates.add(conn, sink, txid, temporary[sink.name], difference)
-        _check_unchanged(conn, spec, txid, applied)
+        replaced = (None if periods == () else reprocess(work, take)) or RecordSet()
+        replaced |= work[0].selection.erased if work and work[0].selection else RecordSet()
+        compared: list[SinkDifference] = []
+        for sink in sinks:
+            committed, table = voted_of(conn, spec.name, sink, txid), temporary[sink.name]
+            if is_partial and sink.key_columns and committed:
+                ranges = [each for part in work for each in part.ranges]
+                _add_carried(conn, table, Carried(spec.name, sink.with_nullable_columns(), committed, ranges, replaced))
+            which = [delta.is_among(replaced)] if is_partial and not sink.key_columns else []
+            cleared = {} if periods == () else comparison.cleared_values(conn, spec.name, sink, committed, which)
+            compared.append(replace(comparison.compare(conn, spec, sink, table, txid, which), cleared=cleared))
+            if candidates:
+                candidates.add(conn, sink, txid, table, compared[-1], which)
+        _check_unchanged(conn, spec, txid, applied, periods)
         if spec.private:
             compared = [
                 replace(each, examples=tuple(example.withheld for example in each.examples)) for each in compared
@@ -172,6 +189,23 @@ def _compare_transaction(
             repairs=repairs,
             totals={each.name: each.parent.name for each in totals_of(spec) if not repairs},
         )
+
+
+def _selecting(
+    conn: Connection, spec: Pipeline, row: Transaction, work: SliceWork, periods: Periods | None, erased: RecordSet
+) -> SliceWork:
+    selection = selection_of(conn, spec, row, work.token.slice, periods)
+    return replace(work, selection=selection and replace(selection, erased=selection.erased | erased))
+
+
+def _add_carried(conn: Connection, table: Table, rows: Carried) -> None:
+    txid = rows.committed.txid
+    if (query := rows.in_delta()) is not None:
+        query = query.add_columns(literal(txid).label("_txid"))
+        conn.execute(insert(table).from_select(query.selected_columns.keys(), query))
+    for batch, measures in rows.in_chunks(conn):
+        stored = chunks.combined(rows.sink, batch, measures)
+        comparison.copy(conn, table, rows.sink, txid, comparison.as_copy_data(rows.sink, stored))
 
 
 def _replaced(
@@ -190,14 +224,14 @@ def _replaced(
     }
 
 
-def _eligibility(conn: Connection, spec: Pipeline) -> Eligibility:
+def _eligibility(conn: Connection, spec: Pipeline, periods: Periods | None) -> Eligibility:
     line = read_line(conn, spec.name)
     assert line is not None, "the pipeline has committed transactions"
-    return Eligibility(conn, spec, line)
+    return Eligibility(conn, spec, line, periods=periods)
 
 
-def _check_unchanged(conn: Connection, spec: Pipeline, txid: int, applied: int | None) -> None:
+def _check_unchanged(conn: Connection, spec: Pipeline, txid: int, applied: int | None, periods: Periods | None) -> None:
     """Raise NotRevisable if the deltas were compacted, expired or replaced during the comparison."""
-    _eligibility(conn, spec).check_commit(txid)
+    _eligibility(conn, spec, periods).check_commit(txid)
     if newest_applied(conn, spec.name, txid) != applied:
         raise NotRevisable(f"{spec.name}: transaction {txid} {DISTURBED}")

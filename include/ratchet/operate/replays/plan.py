@@ -14,7 +14,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.times.time_range import Period
+from ratchet.ledger.times.time_range import Period, Periods
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import clause, counted
 from ratchet.operate.replays import replay
@@ -22,6 +22,7 @@ from ratchet.operate.replays.advice import lookup_warning, pruned_gaps
 from ratchet.operate.replays.diff import Difference
 from ratchet.operate.replays.impact import Impact
 from ratchet.operate.replays.replay import Asked
+from ratchet.operate.runs.progress import up_to_date
 from ratchet.operate.snapshot.staleness import stale_transactions
 from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries
 from ratchet.protocol import sink_gaps
@@ -51,6 +52,10 @@ class Selection:
     txids: range | None = None
     timezone: str | None = None
     accept_loss: bool = False
+
+    @property
+    def periods(self) -> Periods | None:
+        return self.period and (self.period,)
 
 
 @dataclass(frozen=True)
@@ -86,7 +91,7 @@ class ReplayPlan:
 def plan(conn: Connection, spec: Pipeline, selection: Selection, offsets: Offsets | None = None) -> ReplayPlan:
     """Preview a replay from the ledger. Raises NotRevisable if the period or txid range has no transactions."""
     line, timezone = _line(conn, spec), selection.timezone or spec.timezone
-    eligibility = Eligibility(conn, spec, line, offsets, selection.txids)
+    eligibility = Eligibility(conn, spec, line, offsets, selection.txids, periods=selection.periods)
     candidates, notes, problems = _candidates(eligibility, selection)
     eligibility.selected = candidates
     by_reason: dict[str | None, list[int]] = {}
@@ -96,8 +101,8 @@ def plan(conn: Connection, spec: Pipeline, selection: Selection, offsets: Offset
     problems += [
         f"{spans(some)} cannot be replayed, because {why}; the old rows remain" for why, some in by_reason.items()
     ]
-    if overridden := by_reason.get(Reason.OVERRIDDEN.value):
-        notes.append(eligibility.refusals(overridden[:1], allow_repairs=False)[overridden[0]].message)
+    for refused in filter(None, (by_reason.get(each.value) for each in (Reason.OVERRIDDEN, Reason.NOT_IN_PART))):
+        notes.append(eligibility.refusals(refused[:1], allow_repairs=False)[refused[0]].message)
     if Reason.DELETED.value in by_reason:
         notes.append(f"Kafka has deleted records of the selection. {retention_advice(spec)}")
     if not eligibility.kafka_checked and offline.needs_kafka(conn, spec.name, txids):
@@ -159,6 +164,7 @@ def queue(
         stale=preview.stale,
         dry_run=dry_run,
         accept_loss=accept_loss,
+        periods=preview.period and (preview.period,),
     )
     skipped = [f"{spans(txid for txid, _ in result.left_out)} could not be queued"] if result.left_out else []
     problems = (*preview.problems, *skipped)
@@ -223,7 +229,7 @@ def _of_period(
         raise NotRevisable(overlap.describe_empty(spec, period.describe(selection.timezone or spec.timezone)))
     if spec.event_time:
         notes += [
-            f"the dates select whole transactions by the column {spec.event_time}",
+            f"the dates select records by the column {spec.event_time}",
             *map(clause, overlap.warnings),
         ]
     unknown = overlap.unknown
@@ -277,6 +283,9 @@ def _why_undated(eligibility: Eligibility, txids: Sequence[int], option: str = "
 def _examine(eligibility: Eligibility, txids: Sequence[int], selection: Selection) -> Iterator[tuple[int, str | None]]:
     """Yield each transaction to replay, with the reason if that is impossible."""
     if selection.stale:
+        if selection.periods:
+            done = up_to_date(eligibility.conn, eligibility.spec, txids, None, selection.periods, with_accepted=True)
+            txids = [txid for txid in txids if txid not in done]
         stale = stale_transactions(eligibility, txids, accept_loss=selection.accept_loss)
         yield from ((span.first, span.why_not) for span in stale)
         return

@@ -15,9 +15,8 @@ from sqlalchemy.exc import DataError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import read_line
-from ratchet.ledger.work import SliceWork
 from ratchet.operate.replays.candidates import Candidates
-from ratchet.operate.replays.diff import DISTURBED, Difference, Reprocessor, RowConsumer, differences, lines_of
+from ratchet.operate.replays.diff import DISTURBED, Difference, Reprocessor, differences, lines_of
 from ratchet.operate.replays.impact import Impact
 from ratchet.protocol.failures import first_line
 from ratchet.protocol.kept.kept_horizon import merged_until
@@ -25,6 +24,7 @@ from ratchet.protocol.source_changes import replay_refusal
 from ratchet.sinks.dates import DateColumn
 from ratchet.sinks.revisions.impact import SinkImpact
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.record_set import RecordSet
 
 if TYPE_CHECKING:
     from ratchet.spark.servers import Servers
@@ -69,16 +69,18 @@ def preview(
     accept_loss: bool = False,
     stale: bool = False,
     omit: Omitted | None = None,
+    whole: Collection[int] = (),
     seconds: float = inf,
     step: Callable[[], None] = lambda: None,
 ) -> Preview:
     """Compare the sinks with what replaying all of `txids` would make of them. Nothing is changed.
 
-    Dates outside `period` are marked. Transactions are started until `seconds` after the first one ends, which can
-    leave the preview partial. `step` is called after each transaction.
+    Only the records of `period` are replayed, and changes on other dates are marked. With `omit`, this previews an
+    erasure, which replays only the `whole` transactions. Transactions are started until `seconds` after the first one
+    ends, which can leave the preview partial. `step` is called after each transaction.
     """
     timezone, deadline = timezone or spec.timezone, inf
-    results, skipped, reprocess = list[Difference](), dict[int, str](), _omitting(reprocess, omit or {})
+    results, skipped = list[Difference](), dict[int, str]()
     with TemporaryFile(buffering=0) as spool:
         with ledger.snapshot() as conn:
             candidates = Candidates(conn, spec, timezone, spool)
@@ -93,6 +95,8 @@ def preview(
                 accept_loss=accept_loss,
                 stale=stale,
                 candidates=candidates,
+                periods=(period and (period,)) if omit is None or txid in whole else (),
+                erased=None if omit is None else RecordSet.of(omit.get(txid, ())),
             ):
                 if isinstance(result, Difference):
                     results.append(result)
@@ -105,7 +109,7 @@ def preview(
                 break
         # The replay skips the same transactions, unless another revision only disturbed the comparison.
         expected = {txid for txid in txids if txid not in skipped or skipped[txid].endswith(DISTURBED)}
-        impact = _combine(ledger, spec, candidates, results, expected, timezone, accept_loss or bool(omit))
+        impact = _combine(ledger, spec, candidates, results, expected, timezone, accept_loss or omit is not None)
     sinks = tuple(_marked(each, candidates.date_columns.get(each.sink), period) for each in impact.sinks)
     return Preview(replace(impact, sinks=sinks), tuple(results), tuple(skipped.items()))
 
@@ -144,13 +148,3 @@ def _marked(sink: SinkImpact, column: DateColumn | None, period: Period | None) 
         return sink
     dates = (replace(each, is_outside=bool(each.date and column.is_outside(each.date, period))) for each in sink.dates)
     return replace(sink, dates=tuple(dates))
-
-
-def _omitting(reprocess: Reprocessor, omit: Omitted) -> Reprocessor:
-    def without_records(work: SliceWork) -> SliceWork:
-        return replace(work, kept=work.kept and replace(work.kept, omitted=tuple(omit.get(work.token.txid, ()))))
-
-    def reprocess_rest(works: Sequence[SliceWork], take: RowConsumer) -> None:
-        reprocess([without_records(work) for work in works], take)
-
-    return reprocess_rest

@@ -10,6 +10,7 @@ from sqlalchemy import Connection, func, select
 
 from ratchet.ledger import schema
 from ratchet.ledger.requests import among
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.work import clause
 from ratchet.operate.runs.progress import up_to_date
 from ratchet.operate.snapshot.status import Status, statuses
@@ -40,9 +41,11 @@ class ReplayProgress:
         return self.is_blocked or not (self.pending or self.undelivered)
 
 
-def progress(conn: Connection, spec: Pipeline, txids: Sequence[int], since: datetime | None) -> ReplayProgress:
+def progress(
+    conn: Connection, spec: Pipeline, txids: Sequence[int], since: datetime | None, period: Period | None = None
+) -> ReplayProgress:
     """Report on the replays that were requested at `since`. Without it, any result of the current code counts."""
-    done = up_to_date(conn, spec, txids, since, with_accepted=True)
+    done = up_to_date(conn, spec, txids, since, period and (period,), with_accepted=True)
     remaining = sorted(set(txids) - done)
     pending = set(replays.queued(conn, spec.name, remaining))
     pending |= {row.txid for row in replays.running(conn, spec.name, remaining) if row.releases is None}

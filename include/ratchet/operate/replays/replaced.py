@@ -5,16 +5,17 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Any
 
 from sqlalchemy import select
 
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.transactions import is_owner
 from ratchet.ledger.work import counted
+from ratchet.operate.snapshot.result import result_of
 from ratchet.operate.snapshot.versions import summaries
-from ratchet.protocol.revisions.repair import is_repair
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 
@@ -39,23 +40,16 @@ def replaced(ledger: Ledger, pipeline: str, txids: Collection[int], spec: Pipeli
     records, rows, codes = 0, dict[str, int](), dict[str, tuple[int, ...]]()
     wanted = set(txids)
     conditions = (c.pipeline == pipeline, c.txid.between(min(wanted), max(wanted)), c.state == State.COMMITTED)
-    newest_first = select(c.txid, c.records, c.releases, c.code_hash, c.applied).where(*conditions)
     with ledger.snapshot() as conn:
-        commits = conn.execute(newest_first.order_by(c.txid, c.revision.desc()))
-        for txid, revisions in groupby((row for row in commits if row.txid in wanted), key=lambda row: row.txid):
-            for row in revisions:
-                if is_repair(row.applied):
-                    continue
-                known = codes.get(row.code_hash, ())
-                codes[row.code_hash] = known if txid in known else (*known, txid)
-                by_sink: Mapping[str, Mapping[str, Any]] = row.applied or {}
-                for sink, applied in by_sink.items():
-                    taken = applied["taken"]["rows"] if "taken" in applied else 0
-                    rows[sink] = rows.get(sink, 0) + applied["rows"] - taken
-                if row.releases is None:
-                    # This count includes the records of later releases.
-                    records += row.records or 0
-                    break
+        query = select(transactions, is_owner().label("is_owner")).where(*conditions).order_by(c.txid, c.revision)
+        commits = (row for row in conn.execute(query).mappings() if row["txid"] in wanted)
+        for txid, group in groupby(commits, key=lambda row: row["txid"]):
+            revisions = list(group)
+            if result := result_of(map(Transaction.of, revisions)):
+                records += result.records
+                rows |= {sink: rows.get(sink, 0) + count for sink, count in result.rows.items()}
+            for code in dict.fromkeys(row["code_hash"] for row in reversed(revisions) if row["is_owner"]):
+                codes[code] = (*codes.get(code, ()), txid)
         versions = summaries(conn, spec, sorted(wanted)).values() if spec else ()
     return Replaced(records, rows, codes, frozenset(each.txid for each in versions if each.imports_changed))
 

@@ -15,7 +15,7 @@ from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.times.time_range import Period
+from ratchet.ledger.times.time_range import Period, Periods
 from ratchet.ledger.transactions import is_in, move, read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.decisions import lock
@@ -163,8 +163,12 @@ def queue_each(
     dry_run: bool = False,
     accept_loss: bool = False,
     offsets: Offsets | None = None,
+    periods: Periods | None = None,
 ) -> Asked:
-    """Queue a replay of each of the sorted txids. With `stale`, omit those that the current code has taken up."""
+    """Queue a replay of each of the sorted txids, or of their records in `periods`.
+
+    With `stale`, omit those that the current code has taken up.
+    """
     txids: list[int] = []
     before: list[int] = []
     left_out: list[tuple[int, str]] = []
@@ -181,12 +185,12 @@ def queue_each(
     retained = offsets(line) if offsets and line else None
     for part in parts:
         with ledger.begin(dry_run=dry_run) as conn:
-            eligibility = Eligibility(conn, spec, lock(conn, spec), lambda _: retained, selected)
+            eligibility = Eligibility(conn, spec, lock(conn, spec), lambda _: retained, selected, periods=periods)
             eligibility.check_range(selected[0], selected[-1])
             wanted, refused = _revisable(eligibility, part, voided=voided)
             needed = _still_stale(conn, spec, wanted) if stale else wanted
             repairs.update(sink for txid in wanted for sink in eligibility.repairs(txid))
-            queued = replays.enqueue(conn, spec, needed, who, reason, accept_loss=accept_loss)
+            queued = replays.enqueue(conn, spec, needed, who, reason, accept_loss=accept_loss, periods=periods)
             if stale:
                 replays.fill_accepted_gaps(conn, spec.name, wanted)
             waiting = replays.waiting(conn, spec.name)

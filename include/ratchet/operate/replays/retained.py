@@ -13,6 +13,7 @@ from sqlalchemy.dialects.postgresql import aggregate_order_by
 from ratchet.ledger import schema, topic_rows
 from ratchet.ledger.requests import is_selected
 from ratchet.ledger.states import State
+from ratchet.ledger.transactions import is_whole_row
 from ratchet.ledger.work import OffsetRange
 from ratchet.protocol.offsets import generations
 from ratchet.protocol.plan import read_ranges
@@ -78,7 +79,7 @@ def load_inputs(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> tuple
     source_of = select(func.max(r.source)).where(r.pipeline == t.pipeline, r.txid == t.txid).label("source")
     query = (
         select(t.txid, t.txn_time, t.state, t.records, cut.label("cut"), dead_letters, source_of)
-        .where(t.pipeline == name, is_selected(t.txid, txids), t.releases.is_(None))
+        .where(t.pipeline == name, is_selected(t.txid, txids), is_whole_row())
         .where((t.revision == 0) | (t.state == State.COMMITTED))
     )
     newest = list({row.txid: row for row in conn.execute(query.order_by(t.txid, t.revision))}.values())

@@ -6,7 +6,6 @@ from sqlalchemy import select
 
 from ratchet.ledger import schema
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.records import record_erasures
 from ratchet.ledger.transactions import lock_pipeline
 from ratchet.ledger.work import Run
 from ratchet.operate.replays.replay import STEP
@@ -23,8 +22,7 @@ def cancel_replays(ledger: Ledger, run: Run) -> list[int]:
     for part in batches(txids, STEP):
         with ledger.begin() as conn:
             lock_pipeline(conn, pipeline)
-            # An erasure needs its replay, whoever has queued it.
-            erased = record_erasures.outdated(conn, pipeline, part[0], part[-1])
-            for txid in [each for each in conn.scalars(own.where(c.txid.in_(part))) if each not in erased]:
-                cancelled += replays.cancel_queued(conn, pipeline, txid, txid, str(run), "its Backfill was cancelled")
+            for txid in conn.scalars(own.where(c.txid.in_(part))).all():
+                why = "its Backfill was cancelled"
+                cancelled += replays.cancel_queued(conn, pipeline, txid, txid, str(run), why, only_own=True)
     return cancelled

@@ -11,8 +11,8 @@ from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.times.time_range import Period
-from ratchet.ledger.transactions import is_repair_row
+from ratchet.ledger.times.time_range import ALL_TIME, Period, covers, overlap
+from ratchet.ledger.transactions import is_erasure_row, is_repair_row
 from ratchet.ledger.work import counted
 from ratchet.operate.effects import combined_changes
 from ratchet.operate.runs.change_text import describe_changes
@@ -83,10 +83,14 @@ def describe_same_code(conn: Connection, spec: Pipeline, txids: Sequence[int], s
     """Warn if replayed transactions already had the spec's code before `since`, as after an unfinished deployment."""
     c = transactions.c
     query = select(transactions).where(c.pipeline == spec.name, among(c.txid, txids), c.state == State.COMMITTED)
-    query = query.where(c.applied.is_not(None), c.releases.is_(None), ~is_repair_row()).order_by(c.revision)
-    rows = Transaction.all(conn.execute(query))
-    new = {row.txid: row for row in rows}
-    old = {row.txid: row for row in rows if row.committed_at and row.committed_at < since}
+    query = query.where(c.applied.is_not(None), c.releases.is_(None), ~is_repair_row(), ~is_erasure_row())
+    rows = Transaction.all(conn.execute(query.order_by(c.revision)))
+    new, old = {row.txid: row for row in rows}, dict[int, Transaction]()
+    for row in (each for each in rows if each.committed_at and each.committed_at < since):
+        if covers(row.periods, new[row.txid].periods):
+            old[row.txid] = row
+        elif row.txid in old and overlap(row.periods or (), new[row.txid].periods or ALL_TIME):
+            del old[row.txid]
     comparable = (row for row in old.values() if row.decoder_version >= code_versions.corrected_in(spec))
     if not (same := [row.txid for row in comparable if same_code(conn, row, new[row.txid])]):
         return []

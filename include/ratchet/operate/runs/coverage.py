@@ -50,7 +50,8 @@ def coverage_of(conn: Connection, spec: Pipeline, line: Line, request: Request) 
     statuses |= dict.fromkeys(progress_of(conn, spec, request).pending, Status.PENDING)
     # These had no result when the run began, so any result of the current code will do.
     later = [txid for txid in statuses if txid > max(request.head, request.until_txid)]
-    done = up_to_date(conn, spec, sorted(statuses), request.since) | up_to_date(conn, spec, sorted(later), None)
+    done = up_to_date(conn, spec, sorted(statuses), request.since, request.needed)
+    done |= up_to_date(conn, spec, sorted(later), None, request.needed)
     statuses |= dict.fromkeys(done, Status.DONE)
     statuses |= dict.fromkeys(_unaffected(conn, spec, line, request, sorted(statuses.keys() - done)), Status.UNAFFECTED)
     return Coverage(statuses, overlap.pruned)
@@ -66,4 +67,4 @@ def _unaffected(conn: Connection, spec: Pipeline, line: Line, request: Request, 
         return set()
     is_first_run = request.kind == "backfill" and not request.clear_number
     current = up_to_date(conn, spec, [txid for txid in txids if is_first_run or txid > request.head], None)
-    return set(Eligibility(conn, spec, line).refusals(sorted(current)))
+    return set(Eligibility(conn, spec, line, periods=request.selected).refusals(sorted(current)))

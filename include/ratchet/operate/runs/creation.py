@@ -12,16 +12,15 @@ from ratchet.errors import NotRevisable
 from ratchet.ledger import requests, schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import Kind, Request
-from ratchet.ledger.rows import Line
+from ratchet.ledger.rows import Binding, Line
 from ratchet.ledger.states import State
-from ratchet.ledger.times.time_range import Period
+from ratchet.ledger.times.time_range import Period, Periods, covers
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.operate.replays.replay import STEP
 from ratchet.operate.runs.problems import why_unknown
 from ratchet.operate.runs.progress import up_to_date
 from ratchet.protocol import claims
-from ratchet.protocol.planning import backlog
 from ratchet.protocol.planning.allocate import note_planned
 from ratchet.protocol.revisions import fills, replays
 from ratchet.protocol.revisions.eligibility import Eligibility
@@ -35,7 +34,12 @@ BATCH_TRANSACTIONS, BATCH_RECORDS = 250, 1_000_000
 
 
 def for_period(
-    conn: Connection, spec: Pipeline, run: Run, period: Period, since: datetime | None, load: Mapping[int, int] | None
+    conn: Connection,
+    spec: Pipeline,
+    run: Run,
+    period: Period,
+    since: datetime | None,
+    load: Mapping[int, int] | None,
 ) -> Request:
     """Describe the work for a period. A backfill also loads records, up to the offsets in `load`.
 
@@ -54,9 +58,6 @@ def for_period(
         notes.append(f"Left out as voided: {spans(overlap.voided)}.")
     now: datetime = conn.execute(select(func.clock_timestamp())).scalar_one()
     since = min(since or now, now)
-    if line and load is not None and not (spec.event_time or backlog.is_cut(spec)):
-        # Otherwise that transaction can be months away from the run's date.
-        txids |= _own_transaction(conn, line, run)
     return replace(
         _new(conn, spec, run, "dates" if load is None else "backfill", since, sorted(txids)),
         period_start=period.start,
@@ -74,10 +75,19 @@ def for_clear(conn: Connection, spec: Pipeline, run: Run) -> Request | None:
     if binding is None:
         # Another run took the transaction over, so any result of the current code will do.
         earlier = claims.earlier_binding(conn, run)
+        if earlier and earlier.revision and _is_partial(conn, earlier):
+            return None
         return earlier and replace(_new(conn, spec, run, "clear", None, [earlier.txid]), until_txid=earlier.txid)
     row = read_transaction(conn, spec.name, binding.txid, binding.revision)
     since = row.opened_at if row.revision else binding.began_at
-    return _new(conn, spec, run, "clear", since, [row.txid]) if row.releases is None else None
+    return _new(conn, spec, run, "clear", since, [row.txid]) if row.is_whole else None
+
+
+def _is_partial(conn: Connection, binding: Binding) -> bool:
+    """Whether a run has worked on an erasure or a dated replay, which a clear must not extend to other records."""
+    t = schema.transactions.c
+    same = t.pipeline == binding.pipeline, t.txid == binding.txid, t.revision == binding.revision
+    return bool(conn.scalar(select(t.periods.is_not(None)).where(*same)))
 
 
 def for_queue(conn: Connection, spec: Pipeline, run: Run, claim: Claim) -> Request | None:
@@ -94,7 +104,7 @@ def for_queue(conn: Connection, spec: Pipeline, run: Run, claim: Claim) -> Reque
         .where(r.pipeline == spec.name, r.given_up.is_(None))
     )
     txids, total = {claim.txid}, 0
-    for txid, releases, records in conn.execute(query.order_by(r.id).limit(BATCH_TRANSACTIONS - 1)).all():
+    for txid, releases, records in conn.execute(query.order_by(*replays.IN_ORDER).limit(BATCH_TRANSACTIONS - 1)).all():
         total += records or 0
         if releases is not None or records is None or records > spec.slice_records or total > BATCH_RECORDS:
             break
@@ -127,8 +137,7 @@ def submit(ledger: Ledger, spec: Pipeline, run: Run, request: Request, reason: s
         with ledger.begin() as conn:
             line = lock_pipeline(conn, spec.name)
             assert line is not None, "the pipeline has transactions"
-            needed = _needed(conn, spec, line, part, request)
-            replays.enqueue(conn, spec, needed, str(run), reason, for_backfill=request.kind == "backfill")
+            _enqueue(conn, spec, line, run, part, request, reason)
     with ledger.begin() as conn:
         requests.store(conn, request)
 
@@ -143,24 +152,33 @@ def extend(ledger: Ledger, spec: Pipeline, run: Run, request: Request) -> bool:
             return False
         overlap = overlapping(conn, spec, line, request.period, request.head)
         later = sorted({*overlap.committed, *(overlap.unknown if spec.event_time else ())} - set(request.txids))
-        settled = up_to_date(conn, spec, later, request.since)
+        settled = up_to_date(conn, spec, later, request.since, request.needed)
         if added := [txid for txid in later if txid not in settled and txid <= request.until_txid]:
             reason = "it was processed before its period was requested"
-            needed = _needed(conn, spec, line, added, request)
-            replays.enqueue(conn, spec, needed, str(run), reason, for_backfill=request.kind == "backfill")
+            _enqueue(conn, spec, line, run, added, request, reason)
             requests.change(conn, request, txids=sorted([*request.txids, *added]))
     return bool(added)
 
 
-def _needed(conn: Connection, spec: Pipeline, line: Line, txids: Sequence[int], request: Request) -> list[int]:
+def _enqueue(
+    conn: Connection, spec: Pipeline, line: Line, run: Run, txids: Sequence[int], request: Request, reason: str
+) -> None:
     since = request.since
-    done = up_to_date(conn, spec, txids, since)
+    done = up_to_date(conn, spec, txids, since, request.needed)
     for row in replays.running(conn, spec.name, txids):
         is_recent = since is None or row.opened_at >= since
-        if row.releases is None and is_recent and code_versions.same_code(conn, row, spec):
+        is_enough = row.releases is None and covers(row.periods, request.needed)
+        if is_enough and is_recent and code_versions.same_code(conn, row, spec):
             done.add(row.txid)
-    done.update(Eligibility(conn, spec, line, selected=[*request.txids, *txids]).refusals(txids))
-    return [txid for txid in txids if txid not in done]
+    by_periods: dict[Periods | None, list[int]] = {}
+    for txid in (each for each in txids if each not in done):
+        # A cleared batch repeats what was asked for.
+        periods = replays.last_requested(conn, spec.name, txid) if request.kind == "queue" else request.selected
+        by_periods.setdefault(periods, []).append(txid)
+    for periods, some in by_periods.items():
+        refusals = Eligibility(conn, spec, line, selected=[*request.txids, *txids], periods=periods).refusals(some)
+        needed, is_backfill = [txid for txid in some if txid not in refusals], request.kind == "backfill"
+        replays.enqueue(conn, spec, needed, str(run), reason, for_backfill=is_backfill, periods=periods)
 
 
 def _new(
@@ -170,15 +188,6 @@ def _new(
     return Request(
         spec.name, run.run_id, run.clear_number, kind, spec.code_hash, since, line.head if line else 0, txids
     )
-
-
-def _own_transaction(conn: Connection, line: Line, run: Run) -> set[int]:
-    """Return the transaction that a reprocessed run loaded on schedule, whatever its timestamps are."""
-    r, t, q = schema.runs.c, schema.transactions.c, schema.requests.c
-    as_backfill = select(q.clear_number).where(q.pipeline == line.pipeline, q.run_id == run.run_id)
-    query = select(t.txid).join(schema.runs, and_(t.pipeline == r.pipeline, t.txid == r.txid, t.run_id == r.run_id))
-    query = query.where(r.dag_id == run.dag_id, r.run_id == run.run_id, r.clear_number.not_in(as_backfill))
-    return set(conn.execute(query.where(t.revision == 0, t.state == State.COMMITTED)).scalars())
 
 
 def _why_incomplete(spec: Pipeline, overlap: Overlap) -> str | None:

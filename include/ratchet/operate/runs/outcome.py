@@ -110,7 +110,7 @@ def preview(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
     if request.txids and (line := read_line(conn, spec.name)):
         lines.append(f"Rows before the replay: {describe_rows(conn, spec, request.txids)}.")
         lines += [f"{warning}." for warning in lookup_warning(spec)]
-        if refusals := Eligibility(conn, spec, line).refusals(request.txids):
+        if refusals := Eligibility(conn, spec, line, periods=request.selected).refusals(request.txids):
             lines.append(f"Not replayable: {spans(refusals)} ({clause(refusals[min(refusals)].message)}).")
     return [*lines, *request.notes, *filter(None, [request.failure])]
 
@@ -183,9 +183,9 @@ def _title(spec: Pipeline, request: Request) -> str:
 
 def _clock(spec: Pipeline, request: Request) -> list[str]:
     if request.period and spec.event_time:
-        return [f"The dates select whole transactions by the column {spec.event_time}."]
+        return [f"The dates select records by the column {spec.event_time}."]
     other = f"the column {spec.close.column}" if spec.close else "a time in the data"
-    return [f"The dates select whole transactions by Kafka timestamp, not by {other}."] if request.period else []
+    return [f"The dates select records by Kafka timestamp, not by {other}."] if request.period else []
 
 
 def _replays(

@@ -11,7 +11,7 @@ from ratchet.ledger import schema, steps
 from ratchet.ledger.requests import Request, among
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
-from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import covers
 from ratchet.ledger.transactions import newest_revision, read_transaction
 from ratchet.ledger.work import clause
 from ratchet.operate.runs.coverage import Coverage, Status
@@ -19,7 +19,7 @@ from ratchet.operate.runs.progress import why_stopped
 from ratchet.operate.runs.retries import describe_retry
 from ratchet.protocol.halt_report import command_for
 from ratchet.protocol.revisions import replays
-from ratchet.protocol.revisions.applied import newest_whole
+from ratchet.protocol.revisions.applied import newest_result
 from ratchet.protocol.revisions.eligibility import Eligibility, lasting_cause
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
@@ -99,7 +99,8 @@ def _rerun(request: Request) -> str:
 
 
 def _why_failed(conn: Connection, spec: Pipeline, line: Line, request: Request, txid: int) -> str:
-    if refusal := Eligibility(conn, spec, line, selected=request.txids).refusals([txid]).get(txid):
+    periods = replays.last_requested(conn, spec.name, txid) if request.kind == "queue" else request.selected
+    if refusal := Eligibility(conn, spec, line, selected=request.txids, periods=periods).refusals([txid]).get(txid):
         return f"A replay is not possible: {clause(refusal.message)}."
     if reason := replays.why_given_up(conn, spec.name, txid):
         return f"A replay is not possible: {clause(reason).removeprefix(f'{spec.name}: ')}."
@@ -108,11 +109,12 @@ def _why_failed(conn: Connection, spec: Pipeline, line: Line, request: Request, 
         remedy = "" if lasting_cause(newest.reason or "") else f" After correcting the cause, {_rerun(request)}."
         cause = _unreported(spec, newest.reason or "", request.failure or "")
         return f"The replay of transaction {txid} was given up, and its old rows remain{cause}.{remedy}"
-    result = newest_whole(conn, spec.name, txid, State.COMMITTED)
+    result = newest_result(conn, spec.name, txid)
     if result is None:
         command = f"ratchet replay {spec.name} --from {txid} --voided --reason …"
         return f"Transaction {txid} is voided. Load it with `{command}`."
-    if txid > request.head or (request.since and result.opened_at >= request.since):
+    is_recent = request.since and result.opened_at >= request.since and covers(result.periods, request.needed)
+    if txid > request.head or is_recent:
         return (
             f"Transaction {txid} was processed with code version {result.code_hash}, but this task has "
             f"{spec.code_hash}. Finish the deployment, and {_rerun(request)}."

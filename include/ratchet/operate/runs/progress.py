@@ -12,7 +12,8 @@ from ratchet.ledger.requests import Request, among
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import read_line, read_transaction
+from ratchet.ledger.times.time_range import Periods, covers, from_ranges, overlap, union
+from ratchet.ledger.transactions import is_erasure_row, read_line, read_transaction
 from ratchet.operate.snapshot.versions import summaries
 from ratchet.protocol.halt_report import why_halted
 from ratchet.protocol.pause import why_paused
@@ -37,28 +38,40 @@ class Progress:
 
 
 def up_to_date(
-    conn: Connection, spec: Pipeline, txids: Sequence[int], since: datetime | None, *, with_accepted: bool = False
+    conn: Connection,
+    spec: Pipeline,
+    txids: Sequence[int],
+    since: datetime | None,
+    periods: Periods | None = None,
+    *,
+    with_accepted: bool = False,
 ) -> set[int]:
     """Select the transactions whose result comes from the spec's code, and is not older than `since`.
 
+    With `periods`, only their records count, and without any period every such revision or an erasure is enough.
     The code hash does not cover lookup data or libraries, so an older result is replayed even if its hash is current.
     """
-    if since is None:
-        results = summaries(conn, spec, txids, with_accepted=with_accepted)
-        return {txid for txid, each in results.items() if not each.stale}
+    results = summaries(conn, spec, txids, with_accepted=with_accepted) if since is None else {}
+    done = {txid for txid, each in results.items() if not each.stale}
+    if since is None and periods is None:
+        return done
     c = transactions.c
+    is_current = code_versions.is_current(spec) & (c.decoder_version >= code_versions.corrected_in(spec))
+    is_recent = c.periods.is_not(None) if since is None else c.opened_at >= since
     query = (
-        select(c.txid, code_versions.is_current(spec).label("is_current"), c.decoder_version, c.opened_at)
+        select(c.txid, c.periods, (is_recent & (is_current | is_erasure_row())).label("counts"))
         .where(c.pipeline == spec.name, among(c.txid, txids), c.state == State.COMMITTED, c.releases.is_(None))
         .order_by(c.revision)
     )
-    newest = {row.txid: row for row in conn.execute(query)}
-    decoder = code_versions.corrected_in(spec)
-    return {
-        txid
-        for txid, row in newest.items()
-        if row.is_current and row.decoder_version >= decoder and row.opened_at >= since
-    }
+    covered: dict[int, Periods | None] = {}
+    for txid, stored, counts in conn.execute(query):
+        dates = from_ranges(stored)
+        if counts:
+            before = covered.get(txid, ())
+            covered[txid] = None if before is None or dates is None else union([*before, *dates])
+        elif dates is None or (dates and (not periods or overlap(dates, periods))):
+            covered.pop(txid, None)
+    return done | {txid for txid, dates in covered.items() if covers(dates, periods)}
 
 
 def progress_of(conn: Connection, spec: Pipeline, request: Request) -> Progress:
@@ -66,7 +79,7 @@ def progress_of(conn: Connection, spec: Pipeline, request: Request) -> Progress:
     if line is None:
         return Progress(is_loading=not request.is_loaded(0))
     committed = [txid for txid in request.txids if txid <= line.head]
-    remaining = sorted(set(committed) - up_to_date(conn, spec, committed, request.since))
+    remaining = sorted(set(committed) - up_to_date(conn, spec, committed, request.since, request.needed))
     running = replays.running(conn, spec.name, remaining)
     pending = set(replays.queued(conn, spec.name, remaining)) | {row.txid for row in running if row.releases is None}
     blockers = [row for row in running if row.txid in pending]

@@ -10,6 +10,7 @@ from sqlalchemy import Connection, func, select, true
 
 from ratchet.ledger.schema import heads, slices, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.transactions import is_whole_row
 from ratchet.sinks.keys import distinct_on  # pyright: ignore[reportUnknownVariableType]: unparameterized Select
 from ratchet.values.drift import Drift, VanishedField, combine
 
@@ -24,7 +25,7 @@ def recent_drift(conn: Connection, names: Sequence[str]) -> dict[str, tuple[Drif
     same_epoch = s.pipeline == t.pipeline, s.txid == t.txid, s.epoch == t.epoch
     votes = select(func.jsonb_agg(s.drift)).where(*same_epoch).correlate(transactions).scalar_subquery()
     in_window = t.pipeline == heads.c.pipeline, t.txid > heads.c.txid - WINDOW, t.txid <= heads.c.txid
-    results = select(t.txid, votes.label("votes")).where(*in_window, t.state == State.COMMITTED, t.releases.is_(None))
+    results = select(t.txid, votes.label("votes")).where(*in_window, t.state == State.COMMITTED, is_whole_row())
     newest = distinct_on(results, t.txid).order_by(t.txid.desc(), t.revision.desc()).lateral("newest")
     query = select(heads.c.pipeline, newest.c.votes).join(newest, true()).where(heads.c.pipeline.in_(names))
     history: dict[str, dict[str, list[Drift]]] = {}

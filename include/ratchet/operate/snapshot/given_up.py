@@ -68,5 +68,6 @@ def is_dismissed() -> ColumnElement[bool]:
 def is_requested_again() -> ColumnElement[bool]:
     """Return the condition that a queued request would do the row's work."""
     c, r = transactions.c, replays.c
-    covers = r.releases.is_(None) | c.releases.is_not(None)
+    has_records = r.periods.is_(None) | c.periods.bool_op("<@")(r.periods)
+    covers = (r.releases.is_(None) & has_records) | (r.releases.is_not(None) & c.releases.is_not(None))
     return select(func.count()).where(r.pipeline == c.pipeline, r.txid == c.txid, covers).scalar_subquery() > 0

@@ -9,8 +9,7 @@ from sqlalchemy import Connection, func, select
 
 from ratchet.ledger.history import MIGRATED
 from ratchet.ledger.schema import events, transactions
-from ratchet.ledger.states import State
-from ratchet.ledger.transactions import is_repair_row
+from ratchet.ledger.transactions import is_owner
 from ratchet.sinks.accumulate import Accumulate
 from ratchet.sinks.schema import renames
 from ratchet.spec.pipeline import Pipeline
@@ -52,14 +51,13 @@ def _extended_tables(conn: Connection, pipeline: str) -> set[str]:
 
 def _of_sink(conn: Connection, pipeline: str, sink: Accumulate) -> Iterator[PartialAggregate]:
     c = transactions.c
-    # A release or a repair leaves the values of the transaction's last load or replay in place.
-    is_load = c.pipeline == pipeline, c.state == State.COMMITTED, c.releases.is_(None), ~is_repair_row()
+    # A release or a repair leaves the values of the transaction's loads and replays in place.
+    is_load = c.pipeline == pipeline, is_owner(sink.name), c.releases.is_(None)
     noted = (c.applied[sink.name][name].label(name) for name in ("columns", "renames"))
-    rank = func.row_number().over(partition_by=c.txid, order_by=c.revision.desc()).label("rank")
-    loads = select(c.txid, rank, *noted).where(*is_load, c.applied.has_key(sink.name)).subquery().c
+    loads = select(c.txid, *noted).where(*is_load, c.applied.has_key(sink.name)).subquery().c
     layout = loads["columns"], loads["renames"]
     query = select(*layout, func.range_agg(func.int8range(loads.txid, loads.txid + 1)))
-    query = query.where(loads.rank == 1).group_by(*layout)
+    query = query.group_by(*layout)
     history, missing = renames.load(conn, pipeline, sink), dict.fromkeys(sink.measures, Txids())
     for columns, applied_renames, txids in conn.execute(query):
         names = {

@@ -35,9 +35,9 @@ def result_of(rows: Iterable[Transaction]) -> Result | None:
     visible = _visible_revisions(rows)
     if not visible:
         return None
-    return Result(
-        visible[0].revision, tuple(row.revision for row in visible[1:]), visible[0].records or 0, _sum(visible)
-    )
+    newest = next((row for row in reversed(visible) if row.releases is None), visible[0])
+    releases = tuple(row.revision for row in visible if row.revision > newest.revision)
+    return Result(newest.revision, releases, newest.records or 0, _sum(visible))
 
 
 def letters_before(row: Transaction, rows: Iterable[Transaction]) -> int | None:
@@ -48,19 +48,20 @@ def letters_before(row: Transaction, rows: Iterable[Transaction]) -> int | None:
 
 
 def _visible_revisions(rows: Iterable[Transaction]) -> list[Transaction]:
-    """Return the newest committed revision that is not a release, and the releases committed after it."""
+    """Return the last load or replay of all records, and the revisions committed after it."""
     # A voided transaction becomes COMMITTED when it is replayed, but has applied nothing itself.
     committed = [row for row in rows if row.state == State.COMMITTED and row.applied is not None]
     committed = sorted((row for row in committed if not is_repair(row.applied)), key=lambda row: row.revision)
-    base = max((n for n, row in enumerate(committed) if row.releases is None), default=0)
+    base = max((n for n, row in enumerate(committed) if row.is_whole), default=0)
     return committed[base:]
 
 
 def _sum(visible: Iterable[Transaction]) -> dict[str, int]:
-    """Sum the rows by sink, subtracting the dead letters that releases removed."""
+    """Sum the rows by sink, subtracting those that later revisions removed."""
     totals: dict[str, int] = {}
     for row in visible:
         for sink, count in rows_of(row).items():
             applied: Mapping[str, Any] = (row.applied or {})[sink]
-            totals[sink] = totals.get(sink, 0) + count - (applied["taken"]["rows"] if "taken" in applied else 0)
+            before = totals.get(sink, 0) if row.releases is not None or "taken" in applied else 0
+            totals[sink] = before + count - (applied["taken"]["rows"] if "taken" in applied else 0)
     return totals

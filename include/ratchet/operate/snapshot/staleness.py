@@ -9,7 +9,7 @@ from itertools import groupby
 from sqlalchemy import Connection, select
 
 from ratchet.ledger.schema import transactions
-from ratchet.ledger.transactions import read_line
+from ratchet.ledger.transactions import is_whole_row, read_line
 from ratchet.operate.snapshot.given_up import is_dismissed, is_given_up
 from ratchet.operate.snapshot.versions import TimeRange, batches, describe_times, summaries
 from ratchet.protocol import sink_gaps
@@ -88,7 +88,7 @@ def stale_transactions(
         results = summaries(conn, spec, batch, only_stale=True)
         if not results:
             continue
-        pending = {*replays.queued(conn, spec.name, list(results)), *running_now(conn, spec, list(results))}
+        pending = {*replays.queued(conn, spec.name, list(results), whole=True), *running_now(conn, spec, list(results))}
         reasons = dict.fromkeys(_dismissed(conn, spec) - pending, "a replay with this code was given up and dismissed")
         for txid, reason in eligibility.obstacles(list(results), accept_loss=accept_loss).items():
             if reason is not Reason.LOSES_VALUES or not (txid in pending or txid in reasons):
@@ -110,7 +110,7 @@ def stale_transactions(
 def running_now(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> set[int]:
     """Select the transactions that are being replayed with the current code."""
     running = replays.running(conn, spec.name, txids)
-    return {row.txid for row in running if row.releases is None and code_versions.same_code(conn, row, spec)}
+    return {row.txid for row in running if row.is_whole and code_versions.same_code(conn, row, spec)}
 
 
 def describe(pipeline: str, result: Staleness) -> list[str]:
@@ -141,7 +141,7 @@ def stale_commands(pipeline: str, result: Staleness) -> str:
 
 def _dismissed(conn: Connection, spec: Pipeline) -> set[int]:
     c = transactions.c
-    replay = c.pipeline == spec.name, code_versions.is_current(spec), c.releases.is_(None)
+    replay = c.pipeline == spec.name, code_versions.is_current(spec), is_whole_row()
     return set(conn.execute(select(c.txid).where(*replay, is_given_up(), is_dismissed())).scalars())
 
 

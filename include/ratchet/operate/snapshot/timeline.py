@@ -13,6 +13,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import events, expired, ranges, targets, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import Periods
 from ratchet.operate.attention import read_positions
 from ratchet.operate.snapshot.phases import Phase, commit_turns, phases_of, read_events, seconds_of
 from ratchet.operate.snapshot.result import Result, letters_before, result_of, rows_of
@@ -54,6 +55,7 @@ class Bar:
     phases: tuple[Phase, ...]
     releases: str | None
     letters: int | None
+    periods: Periods | None
     result: Result | None
     is_replaced: bool
 
@@ -186,6 +188,7 @@ def _bars(conn: Connection, status: Status, first: int, last: int) -> tuple[Bar,
                 ),
                 t.releases,
                 letters_before(t, revisions[t.txid]),
+                t.periods,
                 result if result and result.revision == t.revision else None,
                 t.applied is not None and result is not None and t.revision < result.revision,
             )

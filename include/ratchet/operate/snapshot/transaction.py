@@ -13,11 +13,13 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Binding, Event, Line, Pause, Replay, SliceRow, Transaction
 from ratchet.ledger.schema import events, losses, ranges, replays, runs, slices, topics, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import Periods
 from ratchet.ledger.topics import PER_TOPIC, of_kafka
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.operate.snapshot.result import Result, letters_before, result_of, rows_of
 from ratchet.operate.snapshot.status import Standing, statuses
 from ratchet.operate.snapshot.versions import TimeRange, time_ranges_of
+from ratchet.protocol.revisions.replays import IN_ORDER
 from ratchet.spec.event_time import EventColumn
 
 NEWEST = 500
@@ -136,6 +138,7 @@ class Revision:
     reason: str | None
     releases: str | None
     letters: int | None
+    periods: Periods | None = None
 
 
 @dataclass(frozen=True)
@@ -196,7 +199,7 @@ def read(conn: Connection, pipeline: str, txid: int, column: EventColumn | None 
     line = read_line(conn, pipeline)
     assert line is not None, "a foreign key guarantees that the pipeline exists"
     history = _newest_events(conn, pipeline, txid)
-    request = select(replays).where(replays.c.pipeline == pipeline, replays.c.txid == txid)
+    request = select(replays).where(replays.c.pipeline == pipeline, replays.c.txid == txid).order_by(*IN_ORDER).limit(1)
     result = result_of(rows)
     return TransactionDetails(
         pipeline,
@@ -245,6 +248,7 @@ def _revision(row: Transaction, letters: int | None) -> Revision:
         row.reason,
         row.releases,
         letters,
+        row.periods,
     )
 
 

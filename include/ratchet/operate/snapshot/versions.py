@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
+from itertools import groupby
+from operator import itemgetter
 from zoneinfo import ZoneInfo
 
 from sqlalchemy import Connection, func, select
@@ -13,7 +15,7 @@ from ratchet.ledger.requests import is_selected
 from ratchet.ledger.schema import event_ranges, time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.times.event_ranges import Coverage
-from ratchet.ledger.transactions import is_repair_row, read_line
+from ratchet.ledger.transactions import is_owner, is_repair_row, read_line
 from ratchet.ledger.work import counted
 from ratchet.protocol import sink_gaps
 from ratchet.protocol.versions import code_versions
@@ -52,7 +54,7 @@ def summaries(
 ) -> dict[int, Summary]:
     """Summarize those of the transactions that are committed, in txid order.
 
-    A release leaves the earlier rows in place, so it can make a result stale but not current. Repairs do not count.
+    A result is stale if any of its records was last processed by other code. Repairs and erasures do not count.
     Without `with_accepted`, neither do accepted gaps, which only `replay --stale` is sure to fill.
     """
     line = read_line(conn, spec.name) if txids else None
@@ -65,15 +67,16 @@ def summaries(
     if only_stale and not incomplete and not conn.scalar(select(func.count()).where(*committed, is_outdated)):
         return {}
     has_other_imports = has_other_code & (c.code_hash == spec.code_hash)
-    query = select(c.txid, c.code_hash, c.records, c.releases, is_outdated, has_other_imports)
+    query = select(c.txid, c.code_hash, c.records, c.releases, is_owner(), is_outdated, has_other_imports)
     query = query.where(*committed, ~is_repair_row())
     times, result = time_ranges_of(conn, spec.name, txids, spec.event_column), dict[int, Summary]()
-    for txid, code, records, releases, stale, imports in conn.execute(query.order_by(c.txid, c.revision)).all():
-        if releases is None:
-            missing = tuple([name for name, gap in incomplete.items() if txid in gap])
-            result[txid] = Summary(txid, times.get(txid), code, stale or bool(missing), missing, records or 0, imports)
-        elif stale and not result[txid].stale:
-            result[txid] = replace(result[txid], code=code, stale=True, imports_changed=imports)
+    for txid, group in groupby(conn.execute(query.order_by(c.txid, c.revision)).all(), key=itemgetter(0)):
+        commits = list(group)
+        records = next(count for _, _, count, releases, *_ in reversed(commits) if releases is None)
+        owners = [(code, stale, imports) for _, code, _, _, owns, stale, imports in commits if owns]
+        code, stale, imports = max(owners, key=itemgetter(1))
+        missing = tuple([name for name, gap in incomplete.items() if txid in gap])
+        result[txid] = Summary(txid, times.get(txid), code, stale or bool(missing), missing, records or 0, imports)
     return {txid: each for txid, each in result.items() if each.stale} if only_stale else result
 
 

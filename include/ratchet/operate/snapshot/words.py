@@ -119,7 +119,7 @@ def describe_revision(row: Revision | Bar) -> str:
     if not row.revision:
         return "the original result"
     if row.releases is None:
-        return "replay"
+        return "replay" if row.periods is None else "replay of some dates" if row.periods else "erasure"
     selection = f" whose errors contain {row.releases!r}" if row.releases else ""
     selected = "" if row.records is None else f"{row.records:,} of "
     return f"release of {selected}{counted(row.letters or 0, 'dead letter')}{selection}"

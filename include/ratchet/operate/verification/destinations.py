@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from ratchet.destinations.port import Undecided
 from ratchet.destinations.postgres.reader import count_rows
-from ratchet.destinations.reader import Reader
+from ratchet.destinations.reader import Reader, reading
 from ratchet.errors import RatchetError
 from ratchet.ledger import destination_gaps, steps
 from ratchet.ledger.connection import Ledger
@@ -18,7 +18,7 @@ from ratchet.operate.delivery.direct_sinks import transactions_named
 from ratchet.operate.verification.allowance import Allowance, allowance_of
 from ratchet.operate.verification.contents import Contents
 from ratchet.operate.verification.pinning import NotComparable, Pinned, Unsettled, pin
-from ratchet.operate.verification.reading import changed_after, foreign_rows, reading
+from ratchet.operate.verification.reading import changed_after, foreign_rows
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.protocol.revisions.applied import voted
 from ratchet.sinks import retention

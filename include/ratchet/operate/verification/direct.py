@@ -9,6 +9,7 @@ from typing import cast
 
 from ratchet.destinations.direct import Publisher
 from ratchet.destinations.port import Mark
+from ratchet.destinations.reader import reading
 from ratchet.errors import RatchetError, StagedFilesUnusable
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
@@ -17,7 +18,7 @@ from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.delivery.direct_sinks import transactions_named
 from ratchet.operate.verification.losses import remainders
-from ratchet.operate.verification.reading import UNREADABLE, changed_after, foreign_rows, reading, scan, source_lookup
+from ratchet.operate.verification.reading import UNREADABLE, changed_after, foreign_rows, scan, source_lookup
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.protocol.delivery.rows import to_publish
 from ratchet.protocol.revisions.applied import voted

@@ -24,4 +24,6 @@ def changed_checks(spec: Pipeline, parts: Sequence[Transaction]) -> str | None:
     admitted = spec.close and any(part.releases in ("", LATE) and part.cutoff is None for part in parts)
     if admitted and any(each != stored[0] for each in stored):
         return "the dead letters depend on row limits that changed before a release"
+    if any(part.is_partial for part in parts) and any(each != stored[0] for each in stored):
+        return "the dead letters depend on row limits that changed before a dated replay"
     return None

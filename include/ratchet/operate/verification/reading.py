@@ -1,4 +1,4 @@
-"""Reads a destination for `verify`, with progress and with the same errors for every client library."""
+"""Reads a destination for `verify`, with progress."""
 
 # pyarrow has no type stubs.
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false, reportUnknownArgumentType=false
@@ -6,16 +6,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
 from dataclasses import replace
 
 import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]: it has none
 from sqlalchemy import Connection, select
 
 from ratchet.destinations.reader import Reader
-from ratchet.destinations.storage.errors import summarize
-from ratchet.errors import DestinationRefused, RatchetError
 from ratchet.ledger import schema
 from ratchet.ledger.work import counted
 from ratchet.sinks.encoding.stored_sums import Exclusion, RowLayout, Sums, sums_by_txid
@@ -24,18 +22,6 @@ from ratchet.spec.columns import Column
 
 UNREADABLE = "ratchet cannot read this kind of destination back"
 _PROGRESS_ROWS = 1_000_000
-
-
-@contextmanager
-def reading(where: str, *, private: bool) -> Generator[None]:
-    """Translate the errors of a Reader. Damaged data makes client libraries raise exceptions of any class."""
-    try:
-        yield
-    except RatchetError:
-        raise
-    except Exception as error:
-        reason = summarize(getattr(error, "orig", None) or error, private).rstrip(".")
-        raise DestinationRefused(f"{where} cannot be read: {reason}. Correct the cause, and verify again.") from error
 
 
 def scan(

@@ -27,7 +27,7 @@ from ratchet.protocol.revisions.applied import voted_of
 from ratchet.protocol.revisions.resends import needs_all_keys
 from ratchet.protocol.votes import SinkVote, Voted, read_votes, rows_of, vote_from_json
 from ratchet.sinks import catalog, delta, erasures
-from ratchet.sinks.port import Sink
+from ratchet.sinks.port import Rows, Sink
 from ratchet.sinks.schema.widening import with_stored_types
 from ratchet.sinks.totals import key_log
 from ratchet.spec.columns import Column
@@ -125,14 +125,33 @@ def _no_rows(conn: Connection, step: StepRow, sink: Sink) -> Change | Staged:
 def _change(conn: Connection, step: StepRow, sink: Sink, destination: Destination) -> Change:
     row = read_transaction(conn, step.pipeline, step.txid, step.revision)
     rows = rows_of(_votes_for(conn, row, sink), sink.name, sink.home, row.txid)
+    fields = _fields(conn, step, sink)
+    if row.is_partial and sink.name in (row.applied or {}):
+        rows, fields = _remaining(conn, row, sink)
     if _is_superseded(conn, row, sink):
         # A later replay replaced these rows while the destination was detached. Its commit delivers the new ones.
         rows = replace(rows, writers=(), count=0)
     is_replay = row.revision > 0 and row.releases is None and sink.name in (row.applied or {})
     # The replay of a voided transaction has nothing to replace.
     replaces = is_replay and (destination.can_revise or steps.has_earlier(conn, step))
-    written = driver_of(conn), rows.relation, row.txid, _fields(conn, step, sink)
+    written = driver_of(conn), rows.relation, row.txid, fields
     return Change(*written, row.revision, replaces, rows.count, rows.writers)
+
+
+def _remaining(conn: Connection, row: Transaction, sink: Sink) -> tuple[Rows, tuple[Column, ...]]:
+    """Return all rows that a partial revision leaves, and their columns, because destinations replace by txid."""
+    committed = voted_of(conn, row.pipeline, sink, row.txid, row.revision)
+    assert committed is not None, "the revision is committed"
+    commits = (read_transaction(conn, row.pipeline, row.txid, part.revision) for part in committed.parts)
+    rows = rows_of([vote for each in commits for vote in _votes_for(conn, each, sink)], sink.name, sink.home, row.txid)
+    stored = catalog.columns(conn, sink.home)
+    required = [{each.name for each in part.columns or () if not each.nullable} for part in committed.parts]
+    columns = (
+        replace(each, nullable=each.nullable or any(each.name not in names for names in required))
+        for each in committed.all_columns
+        if each.name in stored
+    )
+    return replace(rows, count=committed.rows), with_stored_types(conn, sink.home, tuple(columns))
 
 
 def _puts(conn: Connection, target: DestinationRow, sink: Sink, line: Line, after: int, last: StepRow) -> Puts:

@@ -180,9 +180,9 @@ def _next_replay(
     if queued is None:
         return None
     claim, entry = queued
-    what = "replay" if entry.releases is None else "release of dead letters"
+    what = entry.kind if entry.releases is None else "release of dead letters"
     why = f"{what} requested by {entry.who}: {entry.reason}"
-    if entry.code_hash != spec.code_hash:
+    if entry.code_hash != spec.code_hash and entry.kind != "erasure":
         why += f"; it was requested with code version {entry.code_hash} but runs with {spec.code_hash}"
     return build_result(conn, spec, claim, "replayed", why if quiet else "; ".join((why, *given_up)))
 
@@ -282,8 +282,7 @@ def _own_transaction(conn: Connection, line: Line, search: Search) -> Outcome | 
         # The binding keeps a repeated begin from queuing the replay again.
         claims.bind(conn, run, original.token)
         return _waits(conn, line, before.txid)
-    entry = replays.dequeue(conn, spec.name, before.txid)
-    claim = replays.begin_replay(conn, spec, line, before.txid, run, entry, search.retained)
+    claim = replays.begin_whole(conn, spec, line, before.txid, run, search.retained)
     why = (
         f"replaying with code version {spec.code_hash} to replace the result committed at {utc(original.committed_at)}"
     )
@@ -385,7 +384,10 @@ def _take(
     spec, run, kafka = search.spec, search.run, search.kafka
     if row.revision and row.releases is None and (row.code_hash != spec.code_hash or row.state == State.ABORTED):
         try:
-            Eligibility(conn, spec, line, selected=[row.txid], run_offsets=search.retained).check_restart(row.txid)
+            eligibility = Eligibility(
+                conn, spec, line, selected=[row.txid], run_offsets=search.retained, periods=row.periods
+            )
+            eligibility.check_restart(row.txid)
         except NotRevisable as error:
             claims.give_up(conn, row, who=str(run), why=str(error).removeprefix(f"{spec.name}: "))
             return error

@@ -16,6 +16,7 @@ from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import events, ranges, slices, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.times.time_range import Periods
 from ratchet.ledger.transactions import is_newest, is_unfinished, read_transaction
 from ratchet.protocol import sink_gaps
 from ratchet.protocol.kept import offline
@@ -25,7 +26,7 @@ from ratchet.protocol.offsets.topics import first_txids
 from ratchet.protocol.plan import cut_of, read_ranges
 from ratchet.protocol.planning import tombstones
 from ratchet.protocol.prepare import COMPACTED_AWAY
-from ratchet.protocol.revisions import fills, missing_records, repair
+from ratchet.protocol.revisions import fills, missing_records, partial, repair
 from ratchet.protocol.revisions.applied import are_applied, newest_whole
 from ratchet.protocol.revisions.retained_offsets import RetainedOffsets
 from ratchet.protocol.revisions.unrouted import unrouted_rows
@@ -60,6 +61,7 @@ class Reason(Enum):
     DELETED = "Kafka no longer has all the records"
     OVERRIDDEN = "a new sink would get rows that transactions in its unaccepted gap may override"
     LOSES_VALUES = "a replay with this code would lose values, which needs --accept-loss"
+    NOT_IN_PART = "a sink cannot keep the rows of the records that are not selected"
 
 
 @dataclass(frozen=True)
@@ -94,7 +96,8 @@ class Eligibility:
     Kafka is contacted at most once, through `offsets`, and only if the ledger allows some replay whose records are
     not kept. `selected` has the transactions that are replayed together; by default, all others are assumed to be
     replayed too. A run passes `run_offsets` instead. It has the connection of the pipeline's jobs, so what it lacks
-    cannot be read, whereas a command may just be connected to another cluster.
+    cannot be read, whereas a command may just be connected to another cluster. `periods` are those of a dated
+    replay, or empty for an erasure, to which the rules about reading and transforming records do not apply.
     """
 
     def __init__(
@@ -106,7 +109,9 @@ class Eligibility:
         selected: Sequence[int] | None = None,
         *,
         run_offsets: RetainedOffsets | None = None,
+        periods: Periods | None = None,
     ):
+        self.periods = periods
         self.selected, self._run_offsets = selected, run_offsets
         self.conn, self.spec, self.line, self._offsets = conn, spec, line, offsets
         self._has_offsets = self._saw_kept = self._saw_unkept = False
@@ -118,7 +123,7 @@ class Eligibility:
 
     def refusals(self, txids: Sequence[int], *, allow_repairs: bool = True) -> dict[int, Refusal]:
         """Return the transactions whose replay cannot be requested."""
-        return self._first(txids, *self._rules(allow_repairs), self._unreadable, self._deleted, self._overridden)
+        return self._first(txids, *self._rules(allow_repairs), self._unreadable, self._deleted, *self._starting)
 
     def obstacles(self, txids: Sequence[int], *, accept_loss: bool = False) -> dict[int, Reason]:
         """Return the transactions for which a replay is not to be recommended.
@@ -151,11 +156,11 @@ class Eligibility:
 
     def check_start(self, txid: int) -> None:
         """Raise NotRevisable unless a replay can start. Its job checks that Kafka has the records."""
-        self._raise(self._first([txid], *self._rules(), self._unreadable, self._overridden))
+        self._raise(self._first([txid], *self._rules(), self._unreadable, *self._starting))
 
     def check_restart(self, txid: int) -> None:
         """Raise NotRevisable unless a replay can start over. Its spec may have gained a sink since `check_start`."""
-        self._raise(self._first([txid], self._overridden))
+        self._raise(self._first([txid], *self._starting))
 
     def check_commit(self, txid: int) -> None:
         """Raise NotRevisable unless a replay that has read its records can commit."""
@@ -167,7 +172,8 @@ class Eligibility:
 
     def repairs(self, txid: int) -> tuple[str, ...]:
         """Return the sinks that a replay is limited to because it can only be a repair, or none for a full replay."""
-        return repair.repairable(self.conn, self.spec, txid) if self._has_detached and self._irrevocable(txid) else ()
+        is_repair = self.periods != () and self._has_detached and self._irrevocable(txid)
+        return repair.repairable(self.conn, self.spec, txid) if is_repair else ()
 
     def check_release(self, txid: int, errors: str) -> tuple[Transaction, int]:
         """Return the last load or replay, and the number of dead letters to release. Raises NotRevisable."""
@@ -221,10 +227,22 @@ class Eligibility:
         return (
             self._outside_history,
             self._erased,
-            self._unrouted,
-            self._before_start,
+            *(() if self.periods == () else (self._unrouted, self._before_start)),
             lambda txids: self._final(txids, allow_repairs),
         )
+
+    @property
+    def _starting(self) -> tuple[_Rule, ...]:
+        return (self._not_in_part,) if self.periods == () else (self._overridden, self._not_in_part)
+
+    def _not_in_part(self, txids: Sequence[int]) -> _Findings:
+        partly = sorted(partial.partly_selected(self.conn, self.spec, txids, self.periods))
+        for txid, sink, cause in partial.obstacles(self.conn, self.spec, partly):
+            if not self.repairs(txid):
+                what = "has records outside these dates" if self.periods else "has other records"
+                remedy = partial.advice(self.spec, txid, sink, is_erasure=not self.periods)
+                problem = f"transaction {txid} {what}, and {sink.name} {cause}"
+                yield txid, Reason.NOT_IN_PART, f"{problem}; {_REMAINS}. {remedy}"
 
     def _first(self, txids: Sequence[int], *rules: _Rule) -> dict[int, Refusal]:
         refusals: dict[int, Refusal] = {}

@@ -19,6 +19,7 @@ from ratchet.ledger.schema import events, transactions
 from ratchet.ledger.work import counted
 from ratchet.protocol.fold import Failed
 from ratchet.protocol.revisions.applied import are_applied, voted_of
+from ratchet.protocol.revisions.owners import owners_of
 from ratchet.protocol.votes import read_votes
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.lookup import sinks_of
@@ -59,8 +60,9 @@ def repairable(conn: Connection, spec: Pipeline, txid: int) -> tuple[str, ...]:
 
 def _is_reproducible(conn: Connection, spec: Pipeline, sink: Sink, txid: int) -> bool:
     result = voted_of(conn, spec.name, sink, txid)
-    # No single code version reproduces rows that were written with different columns.
-    return bool(result and result.applied and not result.releases)
+    # No single code version reproduces rows that were written with different columns, or by several replays.
+    has_one_replay = len([row for row in owners_of(conn, spec.name, txid) if row.releases is None]) == 1
+    return bool(result and result.applied and not result.releases and has_one_replay)
 
 
 def advice(conn: Connection, spec: Pipeline, txid: int) -> str:
@@ -80,7 +82,9 @@ def apply(conn: Connection, row: Transaction, sink: Sink, delta: Delta) -> Appli
     if (delta.rows.count, checksum) != (committed.rows, committed.checksum):
         written = (committed.parts or (committed,))[-1].revision
         code = next(
-            each for each in without_repairs(conn, row.pipeline, row.txid) if each.revision <= written
+            each
+            for each in without_repairs(conn, row.pipeline, row.txid)
+            if each.revision <= written and not each.is_erasure
         ).code_hash
         raise Failed from NotRevisable(
             f"{row.pipeline}: {row} may only repair {sink.name}, but its result differs from the "

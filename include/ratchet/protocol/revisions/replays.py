@@ -1,26 +1,42 @@
-"""The queue of replays and releases that are requested but not yet begun."""
+"""The queue of replays, erasures and releases that are requested but not yet begun."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import datetime
 from functools import lru_cache
+from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Executable, case, delete, exists, func, or_, select, true, update
-from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy import (
+    Boolean,
+    ColumnElement,
+    Connection,
+    Executable,
+    all_,
+    case,
+    delete,
+    exists,
+    func,
+    insert,
+    select,
+    update,
+)
 
 from ratchet.errors import NotRevisable
 from ratchet.ledger import history
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.requests import among, within
-from ratchet.ledger.rows import Line, Replay, Transaction
-from ratchet.ledger.schema import replays, requests, transactions
+from ratchet.ledger.rows import Line, Replay, Transaction, kind_of
+from ratchet.ledger.schema import events, replays, requests, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.times.cutoff import LATE
-from ratchet.ledger.transactions import is_newest, is_unfinished, newest_revision, read_transaction
+from ratchet.ledger.times.time_range import Period, Periods, covers, to_ranges, union
+from ratchet.ledger.transactions import is_newest, is_unfinished, is_whole_row, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.protocol.kept import offline
 from ratchet.protocol.revise import release, revise
 from ratchet.protocol.revisions import fills
+from ratchet.protocol.revisions.partial import partly_selected
 from ratchet.protocol.revisions.retained_offsets import RetainedOffsets
 from ratchet.spec.pipeline import Pipeline
 
@@ -28,6 +44,14 @@ ASKED = "replay"
 """The history event for a requested replay."""
 RELEASE = "release"
 """The history event for a requested release."""
+_PERIODS = "periods"
+"""The entry of such an event with the requested dates."""
+
+_IS_ERASURE = func.isempty(replays.c.periods, type_=Boolean).is_(True)
+_IS_WHOLE = replays.c.releases.is_(None) & replays.c.periods.is_(None)
+IN_ORDER = _IS_ERASURE.desc(), replays.c.id
+"""Erasures go first, so that they do not depend on the success of a replay."""
+
 LARGE_RECORDS = 1_000_000
 """A replay of this size may start beside one other, because its commit uses only one of the database's cores."""
 
@@ -42,51 +66,74 @@ def enqueue(
     *,
     accept_loss: bool = False,
     for_backfill: bool = False,
+    periods: Periods | None = None,
 ) -> list[int]:
     """Queue a replay of each transaction, and return the txids whose entries are new or changed, in order.
 
-    With `releases`, queue a release of the dead letters whose errors contain that text. A transaction has at most one
-    entry. A replay replaces a release, whose records it also processes, and a release of all dead letters replaces a
-    filtered one. A replay with `accept_loss` replaces one without. Otherwise the existing entry remains.
-    Cancelling a Backfill cancels its runs' entries, so an entry that it shares always names the other requester.
+    With `periods`, the replay selects only their records, and without any period it is an erasure. With `releases`,
+    queue a release of the dead letters whose errors contain that text. A transaction has at most one entry of each
+    kind. Periods merge. A replay of all records absorbs them and a release, and a release of all dead letters replaces
+    a filtered one. Cancelling a Backfill cancels its runs' entries, so one that it shares names the other requester.
 
     The requester's code version is stored. No process can tell which of two versions is newer, so a run uses its own
     code and reports a difference. The caller holds the pipeline's lock and has checked that replays are possible.
     """
-    added: list[int] = []
-    code = spec.code_hash
-    covers_existing = {None: true(), "": replays.c.releases.is_not(None)}.get(releases, replays.c.releases == releases)
-    differs = or_(replays.c.code_hash != code, replays.c.releases.is_distinct_from(releases))
-    if accept_loss:
-        differs |= ~replays.c.accept_loss
+    added, c, kind = list[int](), replays.c, kind_of(releases, periods)
     txids = sorted(txids, reverse=fills.is_newest_first(conn, spec))
-    adopt(conn, spec.name, txids, who, why)
-    c = replays.c
-    changes: dict[str, object] = {"at": func.clock_timestamp(), "late": c.late & c.given_up.is_(None)}
-    changes["fills_gaps"] = c.fills_gaps & c.given_up.is_(None)
-    if for_backfill:
-        is_free = c.given_up.is_not(None)
-        changes |= {"who": case((is_free, who), else_=c.who), "reason": case((is_free, why), else_=c.reason)}
+    if kind != "erasure":
+        adopt(conn, spec.name, txids, who, why)
+    stored = Replay.all(conn.execute(select(replays).where(c.pipeline == spec.name, among(c.txid, txids))))
+    entries, partly = {(each.txid, each.kind): each for each in stored}, partly_selected(conn, spec, txids, periods)
     for txid in txids:
-        values = {
-            "who": who,
-            "reason": why,
-            "code_hash": code,
-            "releases": releases,
-            "given_up": None,
-            "accept_loss": accept_loss,
-        }
-        statement = insert(replays).values(pipeline=spec.name, txid=txid, **values)
-        upsert = statement.on_conflict_do_update(
-            index_elements=["pipeline", "txid"],
-            set_={**values, **changes},
-            where=or_(replays.c.given_up.is_not(None), covers_existing & differs),
-        )
-        if conn.execute(upsert.returning(replays.c.txid)).scalar_one_or_none() is None:
+        values: dict[str, Any] = {"who": who, "reason": why, "code_hash": spec.code_hash, "releases": releases}
+        values |= {"periods": periods if txid in partly else None, "accept_loss": accept_loss}
+        existing, replay = entries.get((txid, kind)), entries.get((txid, "replay"))
+        if kind == "release" and replay and replay.periods is None and replay.given_up is None:
             continue
+        if existing and existing.given_up is None:
+            if (changes := _merged(existing, values)) is None:
+                continue
+            values |= changes | ({"who": existing.who, "reason": existing.reason} if for_backfill else {})
+        else:
+            values |= {"given_up": None, "late": False, "fills_gaps": False}
+        if kind == "replay" and values["periods"] is None and (release := entries.get((txid, "release"))):
+            values |= {"late": True} if release.late and release.given_up is None else {}
+            _remove(conn, release)
+        values["periods"] = to_ranges(values["periods"])
+        if existing:
+            conn.execute(update(replays).where(*_is(existing)).values(at=func.clock_timestamp(), **values))
+        else:
+            conn.execute(insert(replays), {"pipeline": spec.name, "txid": txid, **values})
         added.append(txid)
-        _record(conn, spec.name, txid, who, why, ASKED if releases is None else RELEASE, code=code)
+        dates = {} if periods is None else {_PERIODS: [[p.start.isoformat(), p.end.isoformat()] for p in periods]}
+        _record(conn, spec.name, txid, who, why, ASKED if releases is None else RELEASE, code=spec.code_hash, **dates)
     return sorted(added)
+
+
+def _merged(entry: Replay, new: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Return the values that differ from a new request's once it joins a waiting entry, or None if it adds nothing."""
+    is_same_code = entry.code_hash == new["code_hash"]
+    if new["releases"] not in (None, "", entry.releases):
+        return None
+    periods = None if entry.periods is None or new["periods"] is None else union([*entry.periods, *new["periods"]])
+    # An accepted loss applies only to the code and the records that it was accepted for.
+    earlier = entry.accept_loss and is_same_code and entry.releases == new["releases"]
+    accepted = [each for each, flag in ((entry.periods, earlier), (new["periods"], new["accept_loss"])) if flag]
+    accept_loss = len(accepted) > 1 or any(covers(each, periods) for each in accepted)
+    is_same = is_same_code and (entry.releases, entry.periods, entry.accept_loss) == (
+        new["releases"],
+        periods,
+        accept_loss,
+    )
+    return None if is_same else {"periods": periods, "accept_loss": accept_loss}
+
+
+def last_requested(conn: Connection, pipeline: str, txid: int) -> Periods | None:
+    """Return the periods of the newest request for a replay or an erasure of a transaction."""
+    e = events.c
+    query = select(e.detail[_PERIODS]).where(e.pipeline == pipeline, e.txid == txid, e.move == ASKED)
+    dates = conn.scalar(query.where(e.detail.has_key("code")).order_by(e.id.desc()).limit(1))
+    return None if dates is None else tuple(Period(*map(datetime.fromisoformat, each)) for each in dates)
 
 
 def adopt(conn: Connection, pipeline: str, txids: Sequence[int], who: str, why: str) -> None:
@@ -111,8 +158,8 @@ def with_other_release(conn: Connection, pipeline: str, txids: Sequence[int], er
 def admit_late(conn: Connection, pipeline: str, txids: Sequence[int], who: str, why: str) -> list[int]:
     """Let the queued entries that process all late records of these transactions load them. Returns their txids."""
     c = replays.c
-    covers = c.releases.is_(None) | c.releases.in_(["", LATE])
-    statement = update(replays).where(*_is_waiting(pipeline), among(c.txid, txids), covers).values(late=True)
+    has_all = _IS_WHOLE | c.releases.in_(["", LATE])
+    statement = update(replays).where(*_is_waiting(pipeline), among(c.txid, txids), has_all).values(late=True)
     admitted = sorted(conn.scalars(statement.returning(c.txid)))
     for txid in admitted:
         _record(conn, pipeline, txid, who, f"admits late records: {why}", RELEASE)
@@ -121,31 +168,34 @@ def admit_late(conn: Connection, pipeline: str, txids: Sequence[int], who: str, 
 
 def fill_accepted_gaps(conn: Connection, pipeline: str, txids: Sequence[int]) -> None:
     """Let the queued and running replays of these transactions fill accepted gaps. Needs the pipeline's lock."""
-    conn.execute(update(replays).where(*_is_queued(pipeline, txids)).values(fills_gaps=True))
+    conn.execute(update(replays).where(*_is_queued(pipeline, txids), _IS_WHOLE).values(fills_gaps=True))
     c = transactions.c
-    running = *_is_running(pipeline), among(c.txid, txids), c.releases.is_(None)
+    running = *_is_running(pipeline), among(c.txid, txids), is_whole_row()
     conn.execute(update(transactions).where(*running).values(fills_gaps=True))
 
 
-def cancel_queued(conn: Connection, pipeline: str, first: int, last: int, who: str, why: str) -> list[int]:
+def cancel_queued(
+    conn: Connection, pipeline: str, first: int, last: int, who: str, why: str, *, only_own: bool = False
+) -> list[int]:
     """Cancel the queued entries of transactions `first` to `last`, and return their txids in order."""
-    conditions = (replays.c.pipeline == pipeline, replays.c.txid.between(first, last))
-    cancelled = sorted(conn.execute(delete(replays).where(*conditions).returning(replays.c.txid)).scalars())
+    c = replays.c
+    conditions = (c.pipeline == pipeline, c.txid.between(first, last), *([c.who == who] if only_own else []))
+    cancelled = sorted(set(conn.execute(delete(replays).where(*conditions).returning(c.txid)).scalars()))
     for txid in cancelled:
         _record(conn, pipeline, txid, who, f"cancelled: {why}")
     return cancelled
 
 
 def first(conn: Connection, pipeline: str, *, without_kafka: bool = False) -> Replay | None:
-    """Return the oldest queued entry."""
+    """Return the next queued entry."""
     is_in_ledger = replays.c.releases.is_not(None) | offline.has_manifest(pipeline, replays.c.txid)
     conditions = (*_is_waiting(pipeline), *([is_in_ledger] if without_kafka else []))
-    return Replay.one_or_none(conn.execute(select(replays).where(*conditions).order_by(replays.c.id).limit(1)))
+    return Replay.one_or_none(conn.execute(select(replays).where(*conditions).order_by(*IN_ORDER).limit(1)))
 
 
 def is_queued(conn: Connection, pipeline: str, txid: int) -> bool:
-    """Return whether a replay, rather than a release, of this transaction is queued."""
-    query = select(replays.c.txid).where(*_is_waiting(pipeline), replays.c.txid == txid, replays.c.releases.is_(None))
+    """Return whether a replay of all records of this transaction is queued."""
+    query = select(replays.c.txid).where(*_is_waiting(pipeline), replays.c.txid == txid, _IS_WHOLE)
     return conn.execute(select(exists(query))).scalar_one()
 
 
@@ -170,7 +220,7 @@ def given_up(conn: Connection, names: Collection[str]) -> list[Replay]:
 def why_given_up(conn: Connection, pipeline: str, txid: int) -> str | None:
     """Return why the queued replay of a transaction could not be started."""
     c = replays.c
-    return conn.scalar(select(c.given_up).where(c.pipeline == pipeline, c.txid == txid, c.releases.is_(None)))
+    return conn.scalar(select(func.max(c.given_up)).where(c.pipeline == pipeline, c.txid == txid, c.releases.is_(None)))
 
 
 def committed_with_other_code(conn: Connection, names: Collection[str]) -> list[Transaction]:
@@ -178,6 +228,7 @@ def committed_with_other_code(conn: Connection, names: Collection[str]) -> list[
     c, newer = transactions.c, transactions.alias("newer")
     same = (newer.c.pipeline == c.pipeline, newer.c.txid == c.txid, newer.c.revision > c.revision)
     replaced = select(newer.c.txid).where(*same, newer.c.state == State.COMMITTED, newer.c.releases.is_(None))
+    replaced = replaced.where(newer.c.owners.is_(None) | (c.revision != all_(newer.c.owners)))
     # PostgreSQL expects almost every row to differ, but knows how few were asked for.
     conditions = (
         c.pipeline.in_(names),
@@ -202,9 +253,10 @@ def running(conn: Connection, pipeline: str, txids: Sequence[int]) -> list[Trans
     return Transaction.all(conn.execute(query.order_by(transactions.c.txid)))
 
 
-def queued(conn: Connection, pipeline: str, txids: Sequence[int]) -> list[int]:
-    """Select the transactions with a queued replay."""
-    return list(conn.execute(select(replays.c.txid).where(*_is_queued(pipeline, txids))).scalars())
+def queued(conn: Connection, pipeline: str, txids: Sequence[int], *, whole: bool = False) -> list[int]:
+    """Select the transactions with a queued replay or erasure, or only those with a `whole` replay."""
+    query = select(replays.c.txid).where(*_is_queued(pipeline, txids), *([_IS_WHOLE] if whole else []))
+    return list(conn.scalars(query.distinct()))
 
 
 def count_queued(conn: Connection, pipeline: str, txids: Sequence[int]) -> int:
@@ -220,7 +272,7 @@ def _first_of(conn: Connection, pipeline: str, txids: Sequence[int]) -> Replay |
 def _first_query(pipeline: str, txids: tuple[int, ...]) -> Executable:
     is_free = replays.c.txid.not_in(select(transactions.c.txid).where(*_is_running(pipeline)))
     query = select(replays).where(*_is_queued(pipeline, txids), is_free)
-    return query.order_by(replays.c.id).limit(1)
+    return query.order_by(*IN_ORDER).limit(1)
 
 
 def _is_queued(pipeline: str, txids: Sequence[int]) -> tuple[ColumnElement[bool], ...]:
@@ -273,20 +325,23 @@ def begin_next(
         try:
             claim = _begin(conn, spec, line, entry, run, retained)
         except NotRevisable as error:
-            conditions = (replays.c.pipeline == spec.name, replays.c.txid == entry.txid)
-            conn.execute(update(replays).where(*conditions).values(given_up=str(error)))
+            conn.execute(update(replays).where(*_is(entry)).values(given_up=str(error)))
             _record(conn, spec.name, entry.txid, str(run), f"given up: {error}")
-            kind = "replay" if entry.releases is None else "release"
-            messages.append(f"the {kind} of transaction {entry.txid} requested by {entry.who} was given up: {error}")
+            subject = f"the {entry.kind} of transaction {entry.txid}"
+            messages.append(f"{subject} requested by {entry.who} was given up: {error}")
             continue
-        dequeue(conn, spec.name, entry.txid)
+        _remove(conn, entry)
         return (claim, entry), messages
     return None, messages
 
 
 def _begin(conn: Connection, spec: Pipeline, line: Line, entry: Replay, run: Run, retained: RetainedOffsets) -> Claim:
     if entry.releases is None:
-        return begin_replay(conn, spec, line, entry.txid, run, entry, retained)
+        code = None if entry.kind == "erasure" else entry.code_hash
+        options = {"late": entry.late, "accept_loss": entry.accept_loss, "fills_gaps": entry.fills_gaps}
+        return revise(
+            conn, spec, line, entry.txid, run, asked_code=code, retained=retained, periods=entry.periods, **options
+        )
     return release(
         conn,
         spec,
@@ -300,50 +355,44 @@ def _begin(conn: Connection, spec: Pipeline, line: Line, entry: Replay, run: Run
     )
 
 
-def begin_replay(
-    conn: Connection,
-    spec: Pipeline,
-    line: Line,
-    txid: int,
-    run: Run,
-    entry: Replay | None,
-    retained: RetainedOffsets | None,
+def begin_whole(
+    conn: Connection, spec: Pipeline, line: Line, txid: int, run: Run, retained: RetainedOffsets | None
 ) -> Claim:
-    """Start a replay with the options of the transaction's queue entry, if any. A replay also covers a release."""
-    code = entry.code_hash if entry and entry.releases is None else None
-    late = accept_loss = fills_gaps = False
-    if entry and entry.given_up is None:
-        late, accept_loss, fills_gaps = entry.late, entry.accept_loss, entry.fills_gaps
-    return revise(
-        conn,
-        spec,
-        line,
-        txid,
-        run,
-        asked_code=code,
-        late=late,
-        accept_loss=accept_loss,
-        fills_gaps=fills_gaps,
-        retained=retained,
-    )
+    """Start a replay of all records at once. It takes the place of a queued replay or release, and their options."""
+    c = replays.c
+    absorbed = delete(replays).where(c.pipeline == spec.name, c.txid == txid, ~_IS_ERASURE).returning(replays)
+    entries = Replay.all(conn.execute(absorbed))
+    code = next((each.code_hash for each in entries if each.releases is None), None)
+    waiting = [each for each in entries if each.given_up is None and each.periods is None]
+    options = {name: any(getattr(each, name) for each in waiting) for name in ("late", "accept_loss", "fills_gaps")}
+    return revise(conn, spec, line, txid, run, asked_code=code, retained=retained, periods=None, **options)
 
 
-def dequeue(conn: Connection, pipeline: str, txid: int) -> Replay | None:
-    """Remove and return a transaction's entry, because a revision starts."""
-    return Replay.one_or_none(_delete_entry(conn, pipeline, txid))
+def dequeue_erasure(conn: Connection, pipeline: str, txid: int) -> None:
+    """Remove the entry of an erasure that another revision has carried out."""
+    conn.execute(delete(replays).where(replays.c.pipeline == pipeline, replays.c.txid == txid, _IS_ERASURE))
+
+
+def _remove(conn: Connection, entry: Replay) -> None:
+    _delete_entry(conn, entry.pipeline, entry.id)
 
 
 @Prebuilt
-def _delete_entry(pipeline: Param, txid: Param) -> Executable:
-    conditions = (replays.c.pipeline == pipeline, replays.c.txid == txid)
-    return delete(replays).where(*conditions).returning(replays)
+def _delete_entry(pipeline: Param, number: Param) -> Executable:
+    return delete(replays).where(replays.c.pipeline == pipeline, replays.c.id == number)
+
+
+def _is(entry: Replay) -> tuple[ColumnElement[bool], ...]:
+    return replays.c.pipeline == entry.pipeline, replays.c.id == entry.id
 
 
 def _is_waiting(pipeline: str) -> tuple[ColumnElement[bool], ...]:
     return replays.c.pipeline == pipeline, replays.c.given_up.is_(None)
 
 
-def _record(conn: Connection, pipeline: str, txid: int, who: str, why: str, move: str = ASKED, **detail: str) -> None:
+def _record(
+    conn: Connection, pipeline: str, txid: int, who: str, why: str, move: str = ASKED, **detail: object
+) -> None:
     newest = newest_revision(conn, pipeline, txid)
     row = read_transaction(conn, pipeline, txid, newest.revision, lock=True)
     history.record(conn, row, who=who, move=move, detail={"why": why, **detail})

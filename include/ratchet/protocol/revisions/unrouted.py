@@ -12,6 +12,7 @@ from ratchet.ledger.baseline import Routes, route_of
 from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import slices, transactions
+from ratchet.ledger.transactions import is_erasure_row, is_whole_row
 from ratchet.protocol.plan import read_ranges
 from ratchet.protocol.revisions.applied import are_applied
 from ratchet.protocol.versions import code_versions
@@ -25,8 +26,8 @@ def unrouted_rows(conn: Connection, spec: Pipeline, line: Line, txids: Sequence[
         return {}
     t, s = transactions.c, slices.c
     cut = select(func.jsonb_agg(s.ranges)).where(s.pipeline == t.pipeline, s.txid == t.txid, s.epoch == t.epoch)
-    query = select(t.txid, t.code_hash, t.releases, t.applied, cut.scalar_subquery().label("cut"))
-    query = query.where(*are_applied(spec.name, txids[0], txids[-1]), is_selected(t.txid, txids))
+    query = select(t.txid, t.code_hash, is_whole_row().label("is_whole"), t.applied, cut.scalar_subquery().label("cut"))
+    query = query.where(*are_applied(spec.name, txids[0], txids[-1]), is_selected(t.txid, txids), ~is_erasure_row())
     rows = conn.execute(query.order_by(t.txid, t.revision.desc())).all()
     known = code_versions.load(conn, spec.name, {row.code_hash for row in rows})
     declared = {sink.name for sink in all_sinks_of(spec)}
@@ -57,5 +58,5 @@ def _rows(
             # Every route has a sink, so one was taken over if fewer sinks than routes were removed.
             if filled and len(removed) < len(unrouted):
                 yield topic, " or ".join(filled)
-        if commit.releases is None:
+        if commit.is_whole:
             fed_by = {name: topic for name, topic in fed_by.items() if name not in commit.applied}

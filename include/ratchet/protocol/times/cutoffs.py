@@ -13,7 +13,7 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.times import period_times, periods
 from ratchet.ledger.times.cutoff import Cutoff
-from ratchet.ledger.transactions import is_repair_row
+from ratchet.ledger.transactions import is_repair_row, is_whole_row
 from ratchet.protocol import sink_gaps
 from ratchet.protocol.times import event_times
 from ratchet.sinks.first import First
@@ -70,7 +70,7 @@ def record_commit(
     """
     event_times.record_commit(conn, spec.event_column, row)
     c, cutoff = transactions.c, applicable(spec, row.cutoff)
-    if original.cutoff and not cutoff:
+    if original.cutoff and not cutoff and not row.is_erasure:
         # Its late records are loaded now, and a replay must not reject them again.
         revisions = c.pipeline == row.pipeline, c.txid == row.txid
         conn.execute(update(transactions).where(*revisions).values(cutoff=None))
@@ -91,7 +91,7 @@ def record_commit(
 
 
 def _replaced_revision(conn: Connection, row: Transaction) -> int:
-    """Return the load or replay whose result a replay replaces."""
+    """Return the last load or replay of all records. A replay replaces results of that commit or of later ones."""
     c = transactions.c
     earlier = c.pipeline == row.pipeline, c.txid == row.txid, c.revision < row.revision, c.state == State.COMMITTED
-    return conn.scalar(select(func.max(c.revision)).where(*earlier, c.releases.is_(None), ~is_repair_row())) or 0
+    return conn.scalar(select(func.max(c.revision)).where(*earlier, is_whole_row(), ~is_repair_row())) or 0

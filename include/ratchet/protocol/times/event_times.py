@@ -21,9 +21,9 @@ from sqlalchemy import (
 from sqlalchemy.dialects.postgresql import JSONB
 
 from ratchet.ledger.rows import Line, Transaction
-from ratchet.ledger.schema import event_ranges, slices, time_ranges, transactions
+from ratchet.ledger.schema import event_ranges, slices, transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.times.event_ranges import Coverage, EventRange, overlaps_period, spans_of, widen
+from ratchet.ledger.times.event_ranges import Coverage, EventRange, spans_of, widen
 from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import is_repair_row
 from ratchet.spec.event_time import EventColumn
@@ -61,7 +61,10 @@ def vote_may_overlap(column: EventColumn, period: Period) -> ColumnElement[bool]
 
 def record_commit(conn: Connection, column: EventColumn | None, row: Transaction) -> None:
     """Store the event times of a commit."""
-    s, votes, has_dead_letters = slices.c, list[Spans | None](), False
+    if row.is_erasure:
+        return
+    # The votes of a dated replay have the times of all records, but only the dead letters of some.
+    s, votes, has_dead_letters = slices.c, list[Spans | None](), row.is_partial
     if column:
         epoch = s.pipeline == row.pipeline, s.txid == row.txid, s.epoch == row.epoch
         measured = case((_is_measured(column), s.event_times["spans"]))
@@ -107,25 +110,6 @@ def is_assumed(column: EventColumn) -> ColumnElement[bool]:
     has_voted = exists().where(s.pipeline == _T.pipeline, s.txid == _T.txid, s.event_times.contains(definition))
     is_read = has_row(is_of(column), _E.coverage == Coverage.COMPLETE)
     return is_lost(column) & is_known(column) & ~is_read & ~has_voted.correlate(transactions)
-
-
-def replayed_by_other_column(
-    conn: Connection, pipeline: str, column: EventColumn | None, period: Period, after: int
-) -> set[int]:
-    """Find the transactions whose current result may come from a backfill of this period by another column.
-
-    That includes the Kafka timestamp, if `event_time` was removed in between.
-    """
-    is_replaced = exists().where(*are_results(pipeline), _T.txid == _E.txid, _T.revision > _E.revision)
-    query = select(_E.txid).where(_E.pipeline == pipeline, _E.txid > after, _E.revision > 0, overlaps_period(period))
-    txids = set(conn.scalars(query.where(_E.time_column != (column.name if column else ""), ~is_replaced)))
-    if column:
-        r = time_ranges.c
-        query = select(_T.txid).join(time_ranges, (r.pipeline == _T.pipeline) & (r.txid == _T.txid))
-        query = query.where(*are_results(pipeline), _T.txid > after, r.earliest < period.end, r.latest >= period.start)
-        was_removed = has_row(_E.revision < _T.revision) & ~has_row(_E.revision >= _T.revision)
-        txids.update(conn.scalars(query.where(_T.revision > 0, was_removed)))
-    return txids
 
 
 def prune(conn: Connection, pipeline: str, until: int) -> None:

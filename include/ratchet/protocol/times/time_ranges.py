@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from sqlalchemy import ColumnElement, Connection, Executable, and_, delete, exists, func, or_, select
 from sqlalchemy.dialects.postgresql import insert
@@ -102,15 +102,9 @@ def in_flight(conn: Connection, spec: Pipeline, line: Line, period: Period) -> t
 def overlapping(conn: Connection, spec: Pipeline, line: Line, period: Period, after: int = 0) -> Overlap:
     """Find a period's transactions with a txid above `after`."""
     column, after = spec.event_column, max(after, line.pruned)
-    overlap = (
-        _by_event_time(conn, spec, line, period, after, column)
-        if column
-        else _by_kafka_time(conn, spec, line, period, after)
-    )
-    if others := event_times.replayed_by_other_column(conn, spec.name, column, period, after):
-        unknown = tuple(txid for txid in overlap.unknown if txid not in others)
-        return replace(overlap, committed=tuple(sorted({*overlap.committed, *others})), unknown=unknown)
-    return overlap
+    if column:
+        return _by_event_time(conn, spec, line, period, after, column)
+    return _by_kafka_time(conn, spec, line, period, after)
 
 
 def _by_event_time(

@@ -15,11 +15,12 @@ from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.ledger.baseline import EVERY_TOPIC, Baseline, Commit, Routes
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
-from ratchet.ledger.records import record_erasures
+from ratchet.ledger.records import kept, record_erasures
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import code_versions, slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_repair_row, is_row
+from ratchet.protocol.revisions.owners import owners_of, selected_by
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.schema import renames
 from ratchet.spec import code
@@ -128,23 +129,45 @@ def _routes(pipeline: Param, hashes: Param) -> Executable:
 
 def baseline(conn: Connection, spec: Pipeline, txid: int, slice_number: int) -> Baseline | None:
     """Describe the visible result of a slice, or return None if its transaction has none."""
-    rows: list[Transaction] = []
-    replaced: dict[str, Transaction] = {}
-    for row in Transaction.all(_commits(conn, spec.name, txid)):
-        if row.releases is None:
-            replaced = {} if row.may_lose_values else replaced | {each.code_hash: each for each in rows}
-            replaced.pop(row.code_hash, None)
-            rows = []
-        rows.append(row)
-    if not rows:
+    commits = [row for row in Transaction.all(_commits(conn, spec.name, txid)) if not row.is_erasure]
+    if not commits:
         return None
-    known = load(conn, spec.name, {*replaced, *(row.code_hash for row in rows)})
-    visible, earlier = (
-        tuple(Commit(known.get(row.code_hash), _columns(conn, spec, row)) for row in some)
-        for some in (rows, replaced.values())
+    start = max((index for index, row in enumerate(commits) if row.is_whole and row.may_lose_values), default=0)
+    whole = next(row for row in reversed(commits) if row.is_whole)
+    owners = (
+        owners_of(conn, spec.name, txid) if any(row.is_partial for row in commits) else commits[commits.index(whole) :]
     )
-    drift = _drift(conn, spec.name, txid, rows[0].epoch, slice_number).scalar()
-    return Baseline(visible, tuple(drift or ()), bool(record_erasures.outdated(conn, spec.name, txid, txid)), earlier)
+    replaced = {row.code_hash: row for row in commits[start:] if row not in owners}
+    earlier = [row for code, row in replaced.items() if code != owners[0].code_hash]
+    drift, erased = _drift(conn, spec.name, txid, whole.epoch, slice_number).scalar(), _erased_since(conn, whole)
+    visible = _as_commits(conn, spec, owners, slice_number)
+    return Baseline(visible, tuple(drift or ()), erased, _as_commits(conn, spec, earlier, None))
+
+
+def visible_commits(conn: Connection, spec: Pipeline, txid: int, slice_number: int) -> tuple[Commit, ...]:
+    """Describe the commits that own a transaction's records, oldest first."""
+    return _as_commits(conn, spec, owners_of(conn, spec.name, txid), slice_number)
+
+
+def _as_commits(
+    conn: Connection, spec: Pipeline, rows: Sequence[Transaction], slice_number: int | None
+) -> tuple[Commit, ...]:
+    known = load(conn, spec.name, {row.code_hash for row in rows}) if rows else {}
+    return tuple(
+        Commit(
+            known.get(row.code_hash),
+            _columns(conn, spec, row),
+            selected_by(conn, row, slice_number) if row.is_partial and slice_number is not None else None,
+        )
+        for row in rows
+    )
+
+
+def _erased_since(conn: Connection, whole: Transaction) -> bool:
+    manifest = record_erasures.count(conn, whole.pipeline, whole.txid) and kept.manifest(
+        conn, whole.pipeline, whole.txid
+    )
+    return bool(manifest) and manifest.contents.records != whole.records
 
 
 @Prebuilt

@@ -15,11 +15,11 @@ from ratchet.errors import TransformError
 from ratchet.sinks.checksum import MODULUS, batch_hashes
 from ratchet.sinks.encoding.forms import canonicalize, written_type
 from ratchet.sinks.port import Voted
-from ratchet.sinks.revisions.released import decode_positions
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.columns import Column
 from ratchet.spec.types import is_document
 from ratchet.values.arrow import arrow_type
+from ratchet.values.record_set import RecordSet
 
 
 @dataclass(frozen=True, eq=False)
@@ -78,7 +78,7 @@ def sums_by_txid(
         if TXID.name not in batch.schema.names:
             without_txid += len(batch)
             continue
-        batch = batch.cast(pa.schema(map(_without_views, batch.schema)))
+        batch = without_views(batch)
         column = batch.column(TXID.name)
         # Rows that users inserted have a null txid, or zero where the column is required.
         foreign = len(batch) - pc.greater(column, 0).true_count
@@ -96,18 +96,22 @@ def sums_by_txid(
 
 def row_hashes(columns: Sequence[Column], batch: pa.RecordBatch) -> NDArray[np.uint64]:
     """Hash each row as its writer did."""
-    return batch_hashes(columns, pa.record_batch({column.name: _as_written(column, batch) for column in columns}))
+    return batch_hashes(columns, pa.record_batch({column.name: as_written(column, batch) for column in columns}))
 
 
-def _without_views(column: pa.Field) -> pa.Field:
+def without_views(batch: pa.RecordBatch) -> pa.RecordBatch:
+    return batch.cast(pa.schema(map(_plain_field, batch.schema)))
+
+
+def _plain_field(column: pa.Field) -> pa.Field:
     """Replace the view types, which delta-rs and other writers record in Parquet files and Arrow cannot filter."""
     kind = column.type
     if pa.types.is_struct(kind):
-        kind = pa.struct(map(_without_views, kind))
+        kind = pa.struct(map(_plain_field, kind))
     elif pa.types.is_map(kind):
-        kind = pa.map_(_without_views(kind.key_field), _without_views(kind.item_field))
+        kind = pa.map_(_plain_field(kind.key_field), _plain_field(kind.item_field))
     elif pa.types.is_list(kind) or pa.types.is_large_list(kind):
-        kind = pa.list_(_without_views(kind.value_field))
+        kind = pa.list_(_plain_field(kind.value_field))
     return column.with_type({pa.string_view(): pa.string(), pa.binary_view(): pa.binary()}.get(kind, kind))
 
 
@@ -141,14 +145,11 @@ def _add(sums: Sums, batch: pa.RecordBatch, layout: RowLayout, excluded: Exclusi
 
 
 def _is_among(batch: pa.RecordBatch, positions: str) -> NDArray[np.bool_]:
-    partitions, offsets = (_as_written(column, batch).to_numpy(zero_copy_only=False) for column in POSITION[:2])
-    result = np.zeros(len(batch), np.bool_)
-    for partition, wanted in decode_positions(positions).items():
-        result |= (partitions == partition) & np.isin(offsets, wanted)
-    return result
+    return RecordSet.decode(positions).mask(pa.table({each.name: as_written(each, batch) for each in POSITION[:2]}))
 
 
-def _as_written(column: Column, batch: pa.RecordBatch) -> pa.Array:
+def as_written(column: Column, batch: pa.RecordBatch) -> pa.Array:
+    """Return a column in the form that its writer had. A missing one is null."""
     if batch.schema.get_field_index(column.name) < 0:
         return pa.nulls(len(batch), written_type(column.type))
     values = batch.column(column.name)

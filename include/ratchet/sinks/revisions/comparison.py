@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from itertools import islice
 from typing import Any
 
 import psycopg
+import pyarrow as pa
 import sqlalchemy as sa
 from psycopg import sql
 from sqlalchemy import Connection, Table, and_, func, insert, literal, select, union_all
@@ -31,9 +33,13 @@ from ratchet.spec.types import Array, String
 from ratchet.values.unchanged import is_marker
 from ratchet.values.withheld import WITHHELD
 
+Which = Sequence[sa.ColumnElement[bool]]
+"""The conditions for the rows that a partial revision replaces."""
+
 EXAMPLES = 5
 """The number of differing rows to show per sink and transaction."""
 _TXID_SETTING = "ratchet.candidate_txid"
+_EXPORTED_ROWS = 5_000
 _CONTEXT_LENGTH = 60
 _UNCHANGED = "(unchanged)"
 
@@ -105,7 +111,7 @@ def create_candidate_table(conn: Connection, sink: Sink) -> Table:
         "_source": "0",
         "_pipeline": "''",
     }
-    columns = [sql_column(c) for c in sink.stored]
+    columns = [sql_column(replace(c, nullable=True)) for c in sink.stored]
     for column in columns:
         if column.name in {c.name for c in sink.added}:
             column.server_default = sa.DefaultClause(sa.text(defaults[column.name]))
@@ -129,6 +135,28 @@ def copy(conn: Connection, into: Table, sink: Sink, txid: int, parts: Iterable[b
             copy.write(COPY_ENDS)
 
 
+def as_copy_data(sink: Sink, rows: pa.Table) -> Iterator[bytes]:
+    """Encode rows of the written columns for `copy`."""
+    from ratchet.sinks.encoding.binary import encoder_of, wire_batch
+
+    for batch in rows.combine_chunks().to_batches():
+        wired = wire_batch(batch, sink.written)
+        encoder = encoder_of(wired.schema, sink.written)
+        encoder.write_header()
+        yield encoder.write_batch(wired) + encoder.finish().removesuffix(COPY_ENDS)
+
+
+def export(conn: Connection, table: Table, sink: Sink) -> Iterator[bytes]:
+    """Yield a candidate table's rows for `copy`."""
+    columns = sql.SQL(", ").join(sql.Identifier(c.name) for c in sink.written)
+    statement = sql.SQL("copy {} ({}) to stdout (format binary)").format(sql.Identifier(table.name), columns)
+    with _translate_connection_errors(), driver_of(conn).cursor() as cursor, cursor.copy(statement) as rows:
+        # The first message has the header, and the last one only the trailer.
+        messages = (bytes(each).removeprefix(COPY_BEGINS) for each in rows)
+        while part := list(islice(messages, _EXPORTED_ROWS)):
+            yield b"".join(each for each in part if each != COPY_ENDS)
+
+
 @contextmanager
 def _translate_connection_errors() -> Iterator[None]:
     try:
@@ -139,14 +167,16 @@ def _translate_connection_errors() -> Iterator[None]:
         raise LedgerUnreachable(f"dry run: the ledger did not respond: {str(error).strip()}") from error
 
 
-def compare(conn: Connection, spec: Pipeline, sink: Sink, candidate: Table, txid: int) -> SinkDifference:
-    """Compare a transaction's rows in the sink with those in `candidate`.
+def compare(
+    conn: Connection, spec: Pipeline, sink: Sink, candidate: Table, txid: int, which: Which = ()
+) -> SinkDifference:
+    """Compare a transaction's rows in the sink, or some of them, with those in `candidate`.
 
     Raises Refused if the candidate rows repeat a position, because their vote would be rejected.
     """
     names = list(sink.identity)
     _check_repeated(conn, sink, candidate)
-    old = with_c_collation(sink, sink.one_each(sink.rows_of(spec.name, txid).subquery("kept")))
+    old = with_c_collation(sink, sink.one_each(sink.rows_of(spec.name, txid).where(*which).subquery("kept")))
     new = with_c_collation(sink, sink.one_each(select(candidate).subquery("tried")))
     # EXCEPT treats nulls as equal and can use a hash table.
     old_only, new_only = (
@@ -182,16 +212,18 @@ def compare(conn: Connection, spec: Pipeline, sink: Sink, candidate: Table, txid
 
 
 def appended_versions(
-    pipeline: str, sink: Sink, candidate: Table, txid: int, cleared: Iterable[str]
+    pipeline: str, sink: Sink, candidate: Table, txid: int, cleared: Iterable[str], which: Which = ()
 ) -> tuple[Query, Query]:
     """Select a transaction's rows before and after a replay. Rows with a value in a `cleared` column differ."""
     loses_value = sa.or_(sa.false(), *(sa.column(name).is_not(None) for name in cleared))
-    before = sink.rows_of(pipeline, txid).add_columns(loses_value.label("_loses_value"))
+    before = sink.rows_of(pipeline, txid).where(*which).add_columns(loses_value.label("_loses_value"))
     after = sink.one_each(candidate).add_columns(sa.false().label("_loses_value"))
     return with_c_collation(sink, before), with_c_collation(sink, after)
 
 
-def cleared_values(conn: Connection, pipeline: str, sink: Sink, committed: Voted | None) -> dict[str, int]:
+def cleared_values(
+    conn: Connection, pipeline: str, sink: Sink, committed: Voted | None, which: Which = ()
+) -> dict[str, int]:
     """Count a transaction's values in removed columns, which a replay does not write again."""
     if committed is None or not isinstance(sink, Kept):
         return {}
@@ -200,7 +232,7 @@ def cleared_values(conn: Connection, pipeline: str, sink: Sink, committed: Voted
     if not (names := sorted(removed & catalog.columns_of(conn, [relation])[relation].keys())):
         return {}
     query = sink.rows_of(pipeline, committed.txid).with_only_columns(*(func.count(sa.column(name)) for name in names))
-    return {name: count for name, count in zip(names, conn.execute(query).one(), strict=True) if count}
+    return {name: count for name, count in zip(names, conn.execute(query.where(*which)).one(), strict=True) if count}
 
 
 def _check_repeated(conn: Connection, sink: Sink, candidate: Table) -> None:

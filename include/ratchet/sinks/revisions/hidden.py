@@ -43,8 +43,8 @@ _CAN_HIDE = text("""
 
 
 def is_possible(sink: Sink, row: Transaction) -> bool:
-    """Whether the row is a replay, and the sink's kind can hide its rows."""
-    return sink.hides_replays and row.revision > 0 and row.releases is None
+    """Whether the row is a replay of all records, and the sink's kind can hide its rows."""
+    return sink.hides_replays and row.revision > 0 and row.is_whole
 
 
 def is_chosen(conn: Connection, sink: Sink, row: Transaction) -> bool:

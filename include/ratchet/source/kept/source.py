@@ -38,13 +38,4 @@ class KeptSource:
                         f"{manifest.pipeline}: kept records of transaction {manifest.txid} were erased or deleted "
                         "while they were read. The slice can be retried."
                     )
-            batches = coalesce(reader.read(conn, manifest, self.ranges, part))
-            yield from _without(batches, manifest.omitted) if manifest.omitted else batches
-
-
-def _without(batches: Iterator[pa.RecordBatch], positions: Sequence[tuple[int, int]]) -> Iterator[pa.RecordBatch]:
-    omitted = set(positions)
-    for batch in batches:
-        records = zip(batch["_partition"].to_pylist(), batch["_offset"].to_pylist(), strict=True)
-        if len(rest := batch.filter(pa.array([each not in omitted for each in records], pa.bool_()))):
-            yield rest
+            yield from coalesce(reader.read(conn, manifest, self.ranges, part))

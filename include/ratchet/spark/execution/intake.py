@@ -14,6 +14,8 @@ from ratchet.formats.connect.producers import TRUNCATION
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row
 from ratchet.formats.field_watch import FieldWatch
 from ratchet.formats.suspect_times import TimeChecks
+from ratchet.ledger.baseline import Commit, by_owner
+from ratchet.ledger.selection import RecordSelection
 from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, SinkOffsets, SliceWork, divided
@@ -32,8 +34,9 @@ from ratchet.spark.execution.event_times import date_zones
 from ratchet.spark.execution.kept_schemas import with_kept_schemas
 from ratchet.spark.execution.late import reject_late
 from ratchet.spark.execution.routing import reject_unrouted, split_by_topic
+from ratchet.spark.execution.selection import by_event_time, by_kafka_time, owned
 from ratchet.spark.execution.tally import Tally
-from ratchet.spark.losses.comparison import Comparison
+from ratchet.spark.losses.comparison import Comparisons
 from ratchet.spark.losses.dead_letters import DeadLetters
 from ratchet.spark.servers import Servers
 from ratchet.spec.event_time import EventColumn
@@ -41,8 +44,10 @@ from ratchet.spec.key_rule import needs_whole_key
 from ratchet.spec.periods import Periods
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
+from ratchet.spec.types import Date, Timestamp
 from ratchet.transforms.routing import from_offsets
 from ratchet.values.field_history import Findings, History
+from ratchet.values.record_set import RecordSet
 
 
 @dataclass(frozen=True)
@@ -83,6 +88,7 @@ class Intake:
     offsets: tuple[int, ...] | None = None
     """If set, only records with one of these offsets are decoded, in any partition."""
     mirrored: bool = False
+    selection: RecordSelection | None = None
 
     @classmethod
     def of(
@@ -124,6 +130,7 @@ class Intake:
             replay=work if work.baseline else None,
             kept=work.kept and KeptSource(work.ledger_url, work.kept, work.ranges),
             keeps=work.keeps,
+            selection=work.selection,
             sink_starts=work.sink_starts,
             field_history=work.field_history,
             with_schemas=work if work.schemas else None,
@@ -205,12 +212,54 @@ class Intake:
         if self.offsets is not None:
             wanted = pa.array(self.offsets, pa.int64())
             batches = filter(len, (batch.filter(pc.is_in(batch["_offset"], wanted)) for batch in batches))
+        if self.selection:
+            batches = self._selected(batches, self.selection, tally)
         for piece in self.decode(batches, tally, check_times=True):
             tally.add_event_times(piece, self.event_column)
             opened = reject_late(piece, self.cutoff)
             tally.add_period_times(opened, self.close)
             tally.opened(opened)
             yield opened
+
+    def _selected(
+        self, batches: Iterator[pa.RecordBatch], selection: RecordSelection, tally: Tally
+    ) -> Iterator[pa.RecordBatch]:
+        """Yield the records whose time is in the periods, as the current format or their owner's reads it."""
+        column, current = self.event_column, replace(self, replay=None)
+        earlier = [
+            (records, later, intake)
+            for records, later, commits in by_owner(selection.owners)
+            for intake in filter(None, map(current._as_read_by, commits))
+        ]
+        for batch in batches:
+            if column is None:
+                mask = by_kafka_time(batch, selection)
+            else:
+                pieces = list(current.decode(iter([batch]), tally))
+                for piece in pieces:
+                    tally.add_event_times(piece, column)
+                mask = by_event_time(batch, pieces, column, selection.periods)
+                for records, later, intake in earlier:
+                    if (is_own := owned(batch, records, later) & ~mask).any():
+                        own = batch.filter(is_own)
+                        mask[is_own] = by_event_time(own, intake.decode(iter([own])), column, selection.periods)
+            if len(chosen := batch.filter(mask & ~selection.erased.mask(batch))):
+                tally.selected |= RecordSet.of_rows(chosen)
+                yield chosen
+
+    def _as_read_by(self, commit: Commit) -> Intake | None:
+        """Return an intake with a commit's formats, or None if they give no other event times than the current."""
+
+        def earlier(route: Intake) -> Intake:
+            topic = commit.source(route.topic.title, route.topic, self.servers.endpoints) or route.topic
+            times = {each.name for each in topic.columns if isinstance(each.type, Date | Timestamp)}
+            is_other = topic != route.topic and self.event_column is not None and self.event_column.name in times
+            return replace(route, topic=topic, repeat_value=False, sinks=()) if is_other else route
+
+        if not self.routes:
+            return None if (intake := earlier(self)) is self else intake
+        routes = {topic: earlier(route) for topic, route in self.routes.items()}
+        return None if all(routes[topic] is self.routes[topic] for topic in routes) else replace(self, routes=routes)
 
     def whole_rows(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
         """Yield the rows and deletions of those records that take no value from an earlier one.
@@ -245,7 +294,7 @@ class Intake:
         endpoints, find_schemas = with_kept_schemas(self.with_schemas, self.servers.endpoints, tally)
 
         @cache
-        def decoders(topic: str) -> tuple[Envelope, Comparison | None, Intake, TimeChecks]:
+        def decoders(topic: str) -> tuple[Envelope, Comparisons | None, Intake, TimeChecks]:
             intake = replace(routes[topic], was_committed=self.was_committed) if routes else self
             intake = replace(intake, servers=replace(self.servers, endpoints=endpoints))
             comparison = intake._comparison(dead_letters) if dead_letters else None
@@ -289,13 +338,13 @@ class Intake:
             offsets |= {p: min(each.get(p, 0) for each in starts) for p in starts[0]}
         return offsets
 
-    def _comparison(self, dead_letters: DeadLetters) -> Comparison:
+    def _comparison(self, dead_letters: DeadLetters) -> Comparisons:
         def envelope(topic: Topic) -> Envelope:
             return replace(self, topic=topic, private=False, repeat_value=False, sinks=()).envelope()
 
         assert self.replay is not None, "only a revision is compared"
         unused = self.deletions.unused if self.deletions else ()
-        return Comparison(
+        return Comparisons(
             self.replay,
             self.topic,
             self.sinks,

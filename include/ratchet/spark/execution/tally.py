@@ -22,6 +22,7 @@ from ratchet.values import field_history, sightings
 from ratchet.values.drift import Drift, combine
 from ratchet.values.field_history import Findings
 from ratchet.values.kept_schemas import additions
+from ratchet.values.record_set import RecordSet
 from ratchet.values.time_spans import Spans, merged
 
 _MAX_SIBLINGS = 40
@@ -57,6 +58,8 @@ class Tally:
     schemas: dict[str, str] = field(default_factory=dict[str, str])
     signs: sightings.Sightings = field(default_factory=sightings.Sightings)
     fields: dict[str, Findings] = field(default_factory=dict[str, Findings])
+    selected: RecordSet = field(default_factory=RecordSet)
+    """The records that a dated replay has processed."""
 
     @property
     def stored_sightings(self) -> list[Any]:
@@ -143,7 +146,7 @@ class Tally:
         """Serialize the tally for the driver."""
         beside = {column: sorted(names) for column, names in self.beside.items()}
         sets = {"found": sorted(self.found), "parts": sorted(self.parts), "beside": beside, "kept": self.kept.to_json()}
-        sets["null_columns"] = sorted(self.null_columns)
+        sets |= {"null_columns": sorted(self.null_columns), "selected": self.selected.encode()}
         reports = {"drift": self.stored_drift, "losses": [*map(asdict, self.losses)], "signs": self.stored_sightings}
         return json.dumps({**vars(self), **sets, **reports, "fields": self.stored_fields})
 
@@ -167,6 +170,7 @@ class Tally:
             total.row_bytes = max(total.row_bytes, report["row_bytes"])
             total.null_columns |= set(report["null_columns"])
             total.cut += report["cut"]
+            total.selected |= RecordSet.decode(report["selected"])
             total.found |= set(report["found"])
             total._add_siblings(report["beside"])
             total.drift = combine([*total.drift, *map(Drift.from_json, report["drift"])])

@@ -30,4 +30,5 @@ def vote_of(spec: Pipeline, work: SliceWork, sinks: dict[str, SinkVote], tally: 
         kept=tally.kept if work.keeps else None,
         schemas=tally.schemas,
         warnings=tally.warnings,
+        selected=tally.selected if work.selection else None,
     )

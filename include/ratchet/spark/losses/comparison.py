@@ -7,16 +7,19 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import cache
+from typing import Any
 
 import pyarrow as pa
 
 from ratchet.formats.envelope import Envelope, Opened, private_error
 from ratchet.formats.mapping import FormatMapping
-from ratchet.ledger.baseline import Commit
+from ratchet.ledger.baseline import Commit, by_owner
 from ratchet.ledger.work import SliceWork
 from ratchet.sinks.port import Sink
 from ratchet.spark.execution.late import reject_late
+from ratchet.spark.execution.selection import owned
 from ratchet.spark.losses import rejections, report
 from ratchet.spark.losses.changes import Changes
 from ratchet.spark.losses.dead_letters import DeadLetters
@@ -25,7 +28,32 @@ from ratchet.spark.losses.recovered import RecoveredRecords
 from ratchet.spark.losses.report import Cause, Loss
 from ratchet.spark.losses.usage import Usage
 from ratchet.spec.source import Topic
+from ratchet.values.record_set import RecordSet
 from ratchet.values.withheld import WITHHELD
+
+
+class Comparisons:
+    """Compares each record with its own last result. Takes the arguments of `Comparison`."""
+
+    def __init__(self, work: SliceWork, *arguments: Any, has_transform: bool):
+        baseline = work.baseline
+        assert baseline is not None, "only a revision is compared"
+        self._groups: list[tuple[RecordSet | None, RecordSet, Comparison]] = []
+        for records, later, commits in by_owner(baseline.commits):
+            others = (*baseline.replaced, *(each for each in baseline.commits if each not in commits))
+            own = replace(work, baseline=replace(baseline, commits=commits, replaced=others))
+            self._groups.append((records, later, Comparison(own, *arguments, has_transform=has_transform)))
+
+    def losses(self, records: pa.RecordBatch, opened: Opened) -> list[Loss]:
+        if len(self._groups) == 1:
+            return self._groups[0][2].losses(records, opened)
+        losses: list[Loss] = []
+        for *group, comparison in self._groups:
+            own, rows, dead, empty = (
+                each.filter(owned(each, *group)) for each in (records, opened.rows, opened.dead, opened.empty)
+            )
+            losses += comparison.losses(own, replace(opened, rows=rows, dead=dead, empty=empty)) if len(own) else []
+        return losses
 
 
 class Comparison:

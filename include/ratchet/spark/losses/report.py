@@ -10,6 +10,7 @@ from ratchet.formats.cloudevents import CloudEvents
 from ratchet.formats.fields import Field
 from ratchet.ledger.baseline import Baseline
 from ratchet.ledger.times.cutoff import LATE
+from ratchet.ledger.times.time_range import as_options
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.spec.quoting import python_fragment, shell_word
 from ratchet.spec.source import DeclaredFormat
@@ -100,8 +101,9 @@ def combine_losses(losses: Iterable[Loss]) -> tuple[Loss, ...]:
 def check(work: SliceWork, losses: Sequence[Loss], drift: Sequence[Drift]) -> None:
     """Raise ReplayLoss if the tasks of a slice have found a loss, or if its drift shows one."""
     losses = [each for each in losses if each.records]
-    # The committed drift describes other records than a release or a replay after an erasure reads.
-    if not losses and work.baseline and not work.baseline.has_erased_records and work.releases is None:
+    # The committed drift describes other records than a release, a dated replay or a replay after an erasure reads.
+    is_whole = work.releases is None and work.selection is None
+    if not losses and work.baseline and not work.baseline.has_erased_records and is_whole:
         losses = list(_vanished(work.baseline, drift))
     if losses:
         raise ReplayLoss(_describe(work, losses))
@@ -115,6 +117,8 @@ def _describe(work: SliceWork, losses: Sequence[Loss]) -> str:
     remedies = ". ".join(dict.fromkeys(each.remedy for each in losses))
     if work.releases is None:
         action, effect, command = "replaying", "replace the rows", f"replay {pipeline} --from {txid}"
+        if work.selection:
+            command = f"replay {pipeline} {as_options(work.selection.periods[0])}"
     else:
         selection = {"": "", LATE: " --late"}.get(work.releases, f" --error {shell_word(work.releases)}")
         action, effect = "releasing the dead letters of", "load them"
