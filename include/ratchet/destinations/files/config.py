@@ -42,10 +42,6 @@ class FilesConfig(StoredDestination, ABC, frozen=True):
         return self
 
     @property
-    def is_readable(self) -> bool:
-        return not self.spreadsheet_safe
-
-    @property
     def connection(self) -> str | None:
         return self.store
 
