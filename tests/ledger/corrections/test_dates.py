@@ -6,6 +6,7 @@ from datetime import timedelta
 import pytest
 
 from ratchet import Accumulate, Append, Condition, DeltaLake, Files, MaxDeadLetters, Upsert
+from ratchet.protocol.compact import compact
 from ratchet.errors import NotRevisable, Refused, ReplayLoss
 from tests.ledger.corrections.shop import ANN, BOB, COLUMNS, SINKS, day, declare, order
 
@@ -88,7 +89,9 @@ def test_changed_columns_apply_only_to_selected_rows(shop):
             renamed={"rows": "n"},
         ),
     ]
-    box.deploy(declare(sinks, f"{COLUMNS}, fee int"))
+    nullable = [sink.model_copy(update={"columns": sink.columns.removesuffix(" not null")}) for sink in sinks[:2]]
+    for each in ([*nullable, sinks[2]], sinks):
+        box.deploy(declare(each, f"{COLUMNS}, fee int"))
     for on, box.rate in ((2, 4), (1, 1)):
         box.correct(on, accept_loss=True)
     rows = box.query('select iban, fee from ratchet_delta."public.orders" order by _offset')
@@ -180,5 +183,5 @@ def test_destination_keeps_the_other_rows(shop, tmp_path, option, kind):
 def test_compaction_deletes_the_chunks(shop):
     box = shop(THREE_DAYS, declare(keep_records=None, keep_deltas=timedelta(microseconds=1)))
     assert box.tables_with(ANN) >= {"ratchet.row_chunks"}
-    box.maintain()
+    assert compact(box.ledger, box.spec)
     assert box.query("select * from ratchet.row_chunks") == [] and box.verify() == []

@@ -58,14 +58,16 @@ def test_without_chunks_nothing_is_erased_until_a_replay(shop):
     assert box.totals() == {BOB: 20} and box.tables_with(ANN) == set()
 
 
-def test_unreadable_store_needs_whole(shop, tmp_path):
-    into = Files(str(tmp_path / "orders"), format="csv", spreadsheet_safe=True)
+def test_detached_direct_sink_needs_whole(shop, tmp_path):
+    into = Files(str(tmp_path / "orders"))
     box = shop(ORDERS, declare([Append("orders", columns=COLUMNS, into=into), SINKS[3]]), deliver=True)
+    box.detach(into)
     with pytest.raises(NotRevisable, match="Repeat the erasure with --whole"):
         box.erase_records(customer=ANN)
     assert box.erase_records(customer=ANN, whole=True).whole == (1,)
     box.commit()
-    assert box.totals() == {BOB: 20} and not any(ANN in each.read_text() for each in tmp_path.rglob("*.csv"))
+    box.attach(into)
+    assert box.totals() == {BOB: 20} and [row["customer"] for row in box.delivered("orders")] == [BOB] * 3
 
 
 def test_chunks_of_a_removed_sink_go_at_once(shop):
