@@ -33,7 +33,7 @@ def _drop_inherited_parameters(dag_run: Any) -> None:
 
 
 def _describe_backfill(dag_run: Any) -> dict[str, Any] | None:
-    """Return the Backfill's first and last logical date, and by reason the ranges of those that got no run."""
+    """Return the Backfill's first and last logical date, the ranges of those with a run, and the others by reason."""
     from airflow.models.backfill import BackfillDagRun
     from sqlalchemy import select
     from sqlalchemy.orm import object_session
@@ -49,16 +49,22 @@ def _describe_backfill(dag_run: Any) -> dict[str, Any] | None:
     if not rows:
         return None
     skipped: dict[str, dict[str, Any]] = {}
+    started: list[list[str]] = []
     for reason, group in groupby(rows, key=lambda row: row.exception_reason):
-        if reason:
-            dates, entry = [row.logical_date for row in group], skipped.setdefault(reason, {"ranges": [], "more": 0})
+        dates = [row.logical_date for row in group]
+        if not reason:
+            started.append([dates[0].isoformat(), dates[-1].isoformat()])
+        else:
+            entry = skipped.setdefault(reason, {"ranges": [], "more": 0})
             if len(entry["ranges"]) < _MAX_SKIPPED_RANGES:
                 entry["ranges"].append([dates[0].isoformat(), dates[-1].isoformat()])
             else:
                 entry["more"] += len(dates)
     times = {"first": rows[0].logical_date, "last": rows[-1].logical_date, "created": dag_run.backfill.created_at}
     times["queued"] = dag_run.queued_at or times["created"]
-    return {**{name: time.isoformat() for name, time in times.items()}, "skipped": skipped}
+    # A run that is cleared after its Backfill has ended repeats only its own date.
+    started = [] if dag_run.backfill.completed_at else started
+    return {**{name: time.isoformat() for name, time in times.items()}, "skipped": skipped, "started": started}
 
 
 def _is_maintenance(dag: Any) -> bool:

@@ -10,7 +10,14 @@ from airflow.sdk.exceptions import AirflowSkipException
 from ratchet.airflow import connections
 from ratchet.airflow.another import start_another
 from ratchet.airflow.bundles import check_bundle
-from ratchet.airflow.periods import backfill_period, explicit_period, is_preview, requested_at, results_since
+from ratchet.airflow.periods import (
+    backfill_dates,
+    backfill_period,
+    explicit_period,
+    is_preview,
+    requested_at,
+    results_since,
+)
 from ratchet.airflow.reporting import halted
 from ratchet.airflow.reporting.summary import summarize
 from ratchet.airflow.run import run_of, runner_of, working_on
@@ -94,7 +101,9 @@ def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None
     from ratchet.operate.replays.time_scan import scan
 
     scan(runner.ledger, spec, kafka, period, log.info, connections.format_endpoints)
-    request = runner.plan_period(period, results_since(context), load=dates is None)
+    request = runner.plan_period(
+        period, results_since(context), load=dates is None, others=backfill_dates(context, spec)
+    )
     with runner.ledger.snapshot() as conn:
         lines = preview(conn, spec, request)
     if is_preview(context, spec):

@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 
 from ratchet.airflow.run_launcher import BACKFILL, PREVIEW
 from ratchet.errors import SettingsError
-from ratchet.ledger.times.time_range import Period
+from ratchet.ledger.times.time_range import Period, Periods, union
 from ratchet.spec.pipeline import Pipeline
 
 _SKIP_ADVICE = {
@@ -64,6 +64,12 @@ def whole_backfill(context: Any, spec: Pipeline) -> Period | None:
         return None
     first, last = (datetime.fromisoformat(backfill[name]) for name in ("first", "last"))
     return Period(first, _scheduled_period(last, spec.schedule, spec.timezone).end)
+
+
+def backfill_dates(context: Any, spec: Pipeline) -> Periods | None:
+    """Return the periods of all runs of the run's Backfill."""
+    ranges = ([*map(datetime.fromisoformat, each)] for each in _backfill(context).get("started", ()))
+    return union(Period(first, _scheduled_period(last, spec).end) for first, last in ranges) or None
 
 
 def describe_skipped(context: Any, spec: Pipeline) -> list[str]:

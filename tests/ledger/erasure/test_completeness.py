@@ -8,7 +8,6 @@ import pytest
 
 from ratchet import Accumulate, Append, Debezium, First, Json, KafkaConnect, Pipeline, Route, Topic, Upsert
 from ratchet.errors import IllegalMove, NotRevisable, ReplayLoss
-from ratchet.operate.deletion import record_keys
 from ratchet.operate.kept.deletion import expire
 from ratchet.operate.replays import replay
 from ratchet.operate.snapshot.status import status
@@ -213,12 +212,7 @@ def test_superseded_deletion_protects_another_row(open_box, key):
 
 
 @slow
-@pytest.mark.parametrize("path", ["local", "many rows", "needs Spark"])
-def test_deletion_by_a_transform_protects_another_row(open_box, monkeypatch, path):
-    if path == "many rows":
-        monkeypatch.setattr(record_keys, "_MAX_ROWS", 0)
-    if path == "needs Spark":
-        monkeypatch.setattr(record_keys, "spark_reason", lambda _: "it takes a DataFrame")
+def test_deletion_by_a_transform_protects_another_row(open_box):
     sink = Upsert("latest", key="number bigint", columns=FIELDS, order="amount")
     box = open_box(spec_of(sink, transform=f"{__name__}:cancelling"))
     box.commit([order(1, BOB), order(1, ALICE, 9), order(2, ALICE)])
@@ -231,13 +225,10 @@ def test_deletion_by_a_transform_protects_another_row(open_box, monkeypatch, pat
 
 @slow
 @pytest.mark.parametrize("options", [{"key": "id int"}, {"key": "number bigint", "order": "amount"}])
-@pytest.mark.parametrize("can_transform", [True, False])
-def test_row_stays_deleted_if_its_key_was_reused(open_box, request, options, can_transform):
+def test_row_stays_deleted_if_its_key_was_reused(open_box, options):
     box = open_box(spec_of(Upsert("latest", columns=FIELDS, **options), transform=f"{__name__}:cancelling"))
     box.commit([order(1, ALICE, 1), order(2, BOB, 20)])
     box.commit([order(1, ALICE, 9), order(1, ALICE, 10)])
-    if not can_transform:
-        request.getfixturevalue("without_transform")
     box.erase_records(customer=ALICE)
     assert box.query("select amount from latest order by 1") == [{"amount": 10}, {"amount": 20}]
     cancel(box)
@@ -263,11 +254,6 @@ def test_row_stays_deleted_if_the_code_has_changed(open_box, options):
     cancel(box)
     box.commit()
     assert box.query("select amount from latest") == [{"amount": 20}] and box.pending() and box.verify() == []
-
-
-@pytest.fixture
-def without_transform(monkeypatch):
-    monkeypatch.setattr(record_keys, "spark_reason", lambda _: "it takes a DataFrame")
 
 
 @slow

@@ -1,4 +1,4 @@
-"""A row that the customer has deleted stays deleted, even if the erasure cannot run the transform."""
+"""A row that the customer has deleted stays deleted, although the erasure runs no transform."""
 
 import random
 
@@ -7,8 +7,7 @@ import pyarrow.compute as pc
 import pytest
 
 from ratchet import Append, Condition, Json, Pipeline, Route, Topic, Upsert
-from ratchet.errors import NotRevisable, ReplayLoss
-from ratchet.operate.deletion import record_keys
+from ratchet.errors import NotRevisable
 from ratchet.operate.kept.deletion import prune_kept
 from ratchet.operate.replays import replay
 from ratchet.testing import Record
@@ -49,14 +48,9 @@ def amounts(box):
     return sorted(row["amount"] for row in box.query("table latest"))
 
 
-def forget_deletions(box):
-    """Give the votes the form that they had in version 0.4.0."""
-    box.query("update ratchet.slices set sinks = sinks #- '{latest,deletions}'")
-
-
-@pytest.fixture(autouse=True)
-def needs_spark(monkeypatch):
-    monkeypatch.setattr(record_keys, "spark_reason", lambda spec: spec.transform and "it takes a DataFrame")
+def forget_chunks(box):
+    """Give the ledger the form that it had in version 0.4.0."""
+    box.query("update ratchet.slices set sinks = sinks #- '{latest,chunks}'; delete from ratchet.row_chunks")
 
 
 HISTORIES = {
@@ -88,12 +82,11 @@ def test_deletion_of_the_customers_own_row_is_erased(open_box, kind):
 
 
 @pytest.mark.parametrize("kind", ["computed key", "changed key"])
-def test_kept_deletion_of_an_unknown_key_is_erased_by_position(open_box, kind):
+def test_kept_deletion_is_erased_by_position(open_box, kind):
     box = open_box(spec_with(kind))
-    box.commit([order(1, ALICE, 9), order(1, BOB, 10), order(2, ALICE, 20)])
+    box.commit([order(1, BOB, 1), order(1, ALICE, 9), order(1, BOB, 10), order(2, ALICE, 20)])
     result = box.erase_records(customer=ALICE)
     (copy,) = (each for each in result.copies if "kept deletion" in each.location)
-    assert any("the keys of latest" in each for each in result.warnings)
     box.commit()
     box.erase_records(**dict(each.split("=") for each in copy.removal.rpartition(": ")[2].split()))
     box.commit()
@@ -108,21 +101,15 @@ def test_random_histories(open_box, monkeypatch, kind):
     records = [(dice.randrange(60), dice.choice([ALICE, BOB]), 10 * n + dice.choice([0, 0, 9])) for n in range(240)]
     for start in range(0, 240, 80):
         box.commit([order(*each) for each in records[start : start + 80]])
-    expected, doubtful = {}, set()
+    expected = {}
     for number, customer, amount in records:
         if amount % 10 == CANCELLED:
             expected.pop(number, None)
         elif customer == BOB:
             expected[number] = amount
-    if kind in ("computed key", "changed key"):
-        # Without the keys, the command cannot see a row that the customer has overwritten in its own transaction.
-        for (number, customer, amount), later in ((each, records[n + 1 :]) for n, each in enumerate(records)):
-            successor = next((each for each in later if each[0] == number), (0, BOB, 0))
-            if customer == BOB and successor[1] == ALICE and successor[2] % 10 != CANCELLED:
-                doubtful |= {amount} if successor[2] // 800 == amount // 800 else set()
     box.erase_records(customer=ALICE)
     box.commit()
-    assert set(expected.values()) <= set(amounts(box)) <= {*expected.values(), *doubtful} and box.verify() == []
+    assert amounts(box) == sorted(expected.values()) and box.verify() == []
 
 
 def test_deletion_that_a_release_has_loaded(open_box):
@@ -159,10 +146,6 @@ def test_format_that_rejects_the_deletion(open_box):
         box.commit(records)
     box.deploy(spec_with("source key", value=Json(f"{FIELDS}, region string not null")))
     box.erase_records(customer=ALICE)
-    with pytest.raises(ReplayLoss):
-        box.commit()
-    box.deploy(spec_with("source key"))
-    box.erase_records(customer=ALICE)
     box.commit()
     assert amounts(box) == [] and not box.pending() and box.verify() == []
 
@@ -171,16 +154,14 @@ def passing(records: pa.Table):
     return {"latest": records}
 
 
-def test_other_code_can_turn_a_kept_deletion_into_a_row(open_box):
+def test_other_code_does_not_turn_a_kept_deletion_into_a_row(open_box):
     box = open_box(spec_with("source key"))
     for records in HISTORIES["rewritten key"]:
         box.commit(records)
     box.deploy(spec_with("source key", transform=f"{__name__}:passing"))
-    assert any("turn a kept deletion into a row" in each for each in box.erase_records(customer=ALICE).warnings)
-    box.commit()
     box.erase_records(customer=ALICE)
     box.commit()
-    assert amounts(box) == [1] and not box.tables_with(ALICE) and box.verify() == []
+    assert amounts(box) == [] and box.verify() == []
 
 
 def moving(records: pa.Table):
@@ -217,7 +198,7 @@ def logging(records: pa.Table):
 def test_appended_row_of_a_kept_deletion_is_reported(open_box, columns):
     sinks, transform = (SINKS["computed key"], Append("orders", columns=FIELDS)), f"{__name__}:logging"
     box = open_box(spec_of(*sinks, transform=transform))
-    box.commit([order(1, ALICE, 9), order(1, BOB, 10), order(2, ALICE, 20)])
+    box.commit([order(1, BOB, 1), order(1, ALICE, 9), order(1, BOB, 10), order(2, ALICE, 20)])
     box.deploy(spec_of(*sinks, transform=transform, value=Json(columns)))
     result = box.erase_records(customer=ALICE)
     assert result.remaining == {"orders": 1}
@@ -231,7 +212,7 @@ def summing(records: pa.Table):
 
 def test_total_of_a_kept_deletion_is_reported(open_box):
     box = open_box(spec_of(SINKS["computed key"], TOTALS, transform=f"{__name__}:summing"))
-    box.commit([order(1, ALICE, 9), order(1, BOB, 10), order(2, ALICE, 20)])
+    box.commit([order(1, BOB, 1), order(1, ALICE, 9), order(1, BOB, 10), order(2, ALICE, 20)])
     result = box.erase_records(customer=ALICE)
     (copy,) = (each for each in result.copies if "kept deletion" in each.location)
     assert result.remaining == {"totals": 1} and result.problems
@@ -260,11 +241,11 @@ def test_gates_see_one_row_of_a_key(open_box):
 
 
 @pytest.mark.parametrize(("kind", "keep_records"), [("source key", "forever"), ("computed key", None)])
-def test_unrecorded_deletions_need_a_replay_first(open_box, kind, keep_records):
+def test_transaction_without_chunks_needs_a_replay_first(open_box, kind, keep_records):
     box = open_box(spec_with(kind))
     for records in HISTORIES["rewritten key"]:
         box.commit(records)
-    forget_deletions(box)
+    forget_chunks(box)
     box.deploy(spec_with(kind, keep_records=keep_records))
     before = box.dump()
     with pytest.raises(NotRevisable, match="nothing was erased.*`ratchet replay shop --from 2 --to 2 --reason …`"):
@@ -274,35 +255,6 @@ def test_unrecorded_deletions_need_a_replay_first(open_box, kind, keep_records):
     box.erase_records(customer=ALICE)
     box.commit()
     assert amounts(box) == [] and box.verify() == []
-
-
-@pytest.mark.parametrize("history", ["one transaction", "overwritten row"])
-def test_advice_for_unrecorded_deletions_of_unknown_keys(open_box, history):
-    box = open_box(spec_with("computed key"))
-    for records in HISTORIES[history]:
-        box.commit(records)
-    forget_deletions(box)
-    assert "before you erase" in " ".join(box.erase_records(dry_run=True, customer=ALICE).warnings)
-    for txid, _ in enumerate(HISTORIES[history], 1):
-        box.replay(txid)
-    assert "before you erase" not in " ".join(box.erase_records(customer=ALICE).warnings)
-    box.commit()
-    assert amounts(box) == []
-
-
-@pytest.mark.parametrize(
-    ("records", "expected"),
-    [([order(2, ALICE, 9), order(2, ALICE, 10)], [1]), ([order(1, ALICE, 10)], [1])],
-    ids=["no row reverts", "no record is superseded"],
-)
-def test_unrecorded_deletions_that_cannot_matter(open_box, records, expected):
-    box = open_box(spec_with("source key"))
-    box.commit([order(1, BOB, 1)])
-    box.commit(records)
-    forget_deletions(box)
-    box.erase_records(customer=ALICE)
-    box.commit()
-    assert amounts(box) == expected and not box.tables_with(ALICE)
 
 
 def test_key_that_an_abandoned_replay_leaves_absent_is_reported(open_box):

@@ -20,7 +20,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.states import State
-from ratchet.ledger.times.time_range import END_OF_TIME, Period
+from ratchet.ledger.times.time_range import END_OF_TIME, Period, Periods
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.logs import get_logger
@@ -93,8 +93,16 @@ class Runner:
             with self.ledger.snapshot() as conn:
                 check_cleared_run(conn, self.spec.name, self.run, run_after)
 
-    def plan_period(self, period: Period, since: datetime | None, *, load: bool) -> Request:
-        """Return the request for a period without storing it. With `load`, it includes unread records."""
+    def plan_period(
+        self, period: Period, since: datetime | None, *, load: bool, others: Periods | None = None
+    ) -> Request:
+        """Return the request for a period without storing it. With `load`, it includes unread records.
+
+        `others` are the periods of the Backfill's other runs, which its replays select too.
+        """
+        return replace(self._plan_period(period, since, load=load), periods=others)
+
+    def _plan_period(self, period: Period, since: datetime | None, *, load: bool) -> Request:
         try:
             ends = self._ends(period) if load else None
         except offline.KAFKA_ERRORS as error:
