@@ -1,5 +1,6 @@
-"""The demo knows which transactions have corrected results, whichever code loaded them."""
+"""The demo knows which records have corrected results, whichever code loaded them."""
 
+import pandas as pd
 import pytest
 
 from ratchet import Append, Json, Pipeline, Topic
@@ -31,8 +32,9 @@ def test_corrected_transactions_across_versions(postgres, tmp_path, monkeypatch)
         box.commit([{"a": 1}])
         box.deploy(version("correct_job", (CHECKOUT / "jobs/flights.py").read_text()))
         correction = Correction(ledger, box.spec, tmp_path)
-        assert correction.corrected_txids() == set()
+        records = pd.DataFrame({"_partition": 0, "_offset": range(5)})
+        assert not correction.corrected(records[:4]).any()
         box.replay(3)
         # `ratchet stack up` loads with the correct job.
         box.commit([{"a": 1}])
-        assert correction.corrected_txids() == {3, 5}
+        assert correction.corrected(records).tolist() == [False, False, True, False, True]

@@ -160,7 +160,7 @@ class Demo:
         for name, spec in self.specs.items():
             self.console.print(report.transactions(spec, watch.lines(self.ledger, name)))
             self.console.print(report.overlap(name, watch.overlap(self.ledger, name)))
-        checks = self._prove(self._txids.isin(self._correction.corrected_txids()))
+        checks = self._prove(self._correction.corrected(self.contents["flights"].records))
         if self._correction.file is None and not all(check.equal for check in checks):
             # The user's version of the job may have the correct rule in another form.
             checks = self._prove(self._txids.notna())
@@ -184,18 +184,15 @@ class Demo:
             )
             return True
         self._say("\nThe transform has a bug: early departures count as negative delays, so the totals are too low.")
-        earlier, before = correction.corrected_txids(), correction.deploy()
+        earlier, before = correction.corrected(flights.records), correction.deploy()
         self._say(f"Airflow now runs the correct job, which counts them as 0 minutes: {correction.file}")
-        txids = set(self._txids[flights.records["month"] == MONTH.month].tolist())
-        if txids <= earlier:
+        corrected = earlier | (flights.records["month"] == MONTH.month)
+        if corrected.equals(earlier):
             self._say(f"An earlier start of the demo backfilled {MONTH:%B}.")
         else:
             self._say(f"Running an Airflow Backfill of {MONTH:%B} only …", style="bold")
             self._say(f"The run {dag.backfill(MONTH)} succeeded.")
             stages.end("Backfill")
-        if flights.records["month"][self._txids.isin(txids)].nunique() > 1:
-            self._say("Transactions are replayed whole, and these also contain flights of neighboring months.")
-        corrected = self._txids.isin(earlier | txids)
         equal = self._report(self._prove(corrected))
         after, expected = correction.totals(), monthly_delays(flights, corrected)
         self.console.print(report.months(before, after, expected))

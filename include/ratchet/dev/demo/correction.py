@@ -14,13 +14,14 @@ from pathlib import Path
 from zoneinfo import ZoneInfo
 
 import pandas as pd
+import pyarrow as pa
 from sqlalchemy import func, select
 
 from ratchet.dev.demo.project import replace_file
 from ratchet.dev.demo.proof import visible_rows
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.schema import ranges, transactions
-from ratchet.ledger.states import State
+from ratchet.ledger.schema import ranges
+from ratchet.protocol.revisions.owners import owners_of, selected_by
 from ratchet.spec import code
 from ratchet.spec.pipeline import Pipeline
 
@@ -79,16 +80,16 @@ class Correction:
             rows = conn.execute(select(columns.month, func.sum(columns.delay_sum)).group_by(columns.month))
             return {month: int(minutes) for month, minutes in rows}
 
-    def corrected_txids(self) -> set[int]:
-        """Return the transactions whose result is from the corrected code, including the user's own Backfills."""
-        t = transactions.c
-        query = select(t.txid, t.revision, t.code_hash).where(
-            t.pipeline == self._spec.name, t.state == State.COMMITTED, t.releases.is_(None)
-        )
+    def corrected(self, records: pd.DataFrame) -> pd.Series:
+        """Return whether each record's result is from the corrected code, including the user's own Backfills."""
+        txids, result = txids_of(self._ledger, self._spec.name, records), pd.Series(False, index=records.index)
+        positions = pa.table(records[["_partition", "_offset"]])
         with self._ledger.begin() as conn:
-            rows = conn.execute(query.order_by(t.revision)).all()
-        latest = {row.txid: row.code_hash for row in rows}
-        return {txid for txid, code_hash in latest.items() if self.file and code_hash == self._spec.code_hash}
+            for txid in txids.unique().tolist():
+                for owner in (each for each in owners_of(conn, self._spec.name, txid) if each.releases is None):
+                    is_own = (txids == txid) & (selected_by(conn, owner).mask(positions) if owner.is_partial else True)
+                    result[is_own] = self.file is not None and owner.code_hash == self._spec.code_hash
+        return result
 
 
 def txids_of(ledger: Ledger, pipeline: str, records: pd.DataFrame) -> pd.Series:

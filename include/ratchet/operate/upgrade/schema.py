@@ -9,7 +9,7 @@ from pathlib import Path
 
 from alembic import command
 from alembic.config import Config
-from sqlalchemy import ColumnElement, Connection, exists, select, text, true, update
+from sqlalchemy import ColumnElement, Connection, exists, func, select, text, true, update
 
 from ratchet.ledger import migrations
 from ratchet.ledger.database.replication import set_missing_identities
@@ -56,6 +56,8 @@ def upgrade_schema(conn: Connection, before: str | None, who: str, say: Callable
         _hide_records_from_readers(conn, say)
     if "0030_change_tables" in pending:
         grant(conn, (SCHEMA, "targets"), RIGHTS["targets"], format1.pipeline_roles(conn))
+    if "0031_exact_corrections" in pending:
+        _name_whole_transactions(conn, say)
     _correct_prune_borders(conn)
 
 
@@ -74,6 +76,17 @@ def _hide_records_from_readers(conn: Connection, say: Callable[[str], None]) -> 
     for role in sorted(filter(None, readers & grantees(conn, (SCHEMA, dead_letters.name), "SELECT"))):
         hide_records(conn, role)
         say(f"role {role} can no longer read the key, value and headers of dead letters")
+
+
+def _name_whole_transactions(conn: Connection, say: Callable[[str], None]) -> None:
+    """Earlier releases did not store the rows of single records for keyed sinks."""
+    t = transactions.c
+    query = select(t.pipeline, func.max(t.txid)).where(t.state == State.COMMITTED).group_by(t.pipeline)
+    for name, last in conn.execute(query.order_by(t.pipeline)).all():
+        say(
+            f"{name}: with an Upsert or Accumulate, each transaction up to {last} needs one replay by txid "
+            "before a replay by date or an erasure can correct a part of it"
+        )
 
 
 def _correct_prune_borders(conn: Connection) -> None:
