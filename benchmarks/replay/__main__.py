@@ -16,8 +16,13 @@ TARGETS = {
     "upsert": ("replay CPU", "load CPU", "at most 1.8"),
     "small": ("baseline", "replay", "at least 2"),
     "history": ("long", "short", "at most 12"),
+    "day_append": ("day", "whole", "at most 0.5"),
+    "day_upsert": ("day", "whole", "at most 1.2"),
+    "day_accumulate": ("day", "whole", "at most 1.2"),
+    "erasure": ("erasure", "limit", "at most 1"),
 }
 """The two figures that each work compares, and the target for their ratio."""
+WITH_BASELINE = frozenset({"large", "kept", "upsert", "small"})
 
 
 def main() -> None:
@@ -46,7 +51,7 @@ def main() -> None:
     if checkout:
         print(f"With the code of {options.baseline}:", flush=True)
         arguments = [f"--{name}={getattr(options, name)}" for name in ("records", "keys", "transactions", "runs")]
-        arguments += [*(work for work in works if work != "history"), *["--dated"] * options.dated]
+        arguments += [*(work for work in works if work in WITH_BASELINE), *["--dated"] * options.dated]
         for work, earlier in baseline.run(checkout, "replay", *arguments)["seconds"].items():
             record(work, results[work] | {"baseline": earlier["replay"], "baseline lock": earlier["replay lock"]})
             for figure in ("replay", "replay CPU", "replay lock"):
@@ -58,6 +63,10 @@ def _prepare(deployment: Deployment, work: str, options: argparse.Namespace) -> 
         return measurements.small(deployment, options.transactions, options.runs)
     if work == "history":
         return measurements.history(deployment, options.transactions)
+    if work.startswith("day_"):
+        return measurements.one_day(deployment, work.removeprefix("day_"), options.runs)
+    if work == "erasure":
+        return measurements.erasure(deployment, options.runs)
     records = options.keys if work == "upsert" else options.records
     return measurements.against_load(deployment, work, records, options.runs)
 
@@ -73,8 +82,8 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--dated", action="store_true", help="add a timestamp column, whose dates replays report")
     parser.add_argument("--output", help="another file for the results")
     options = parser.start()
-    if options.baseline and set(options.works) == {"history"}:
-        parser.error("--baseline does not apply to history.")
+    if options.baseline and WITH_BASELINE.isdisjoint(options.works):
+        parser.error(f"--baseline does not apply to {options.works[0]}.")
     return options
 
 

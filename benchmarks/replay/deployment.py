@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import Any, LiteralString, NamedTuple
 
@@ -51,6 +51,20 @@ class Timing(NamedTuple):
     """The seconds for which a replay held the pipeline's lock."""
 
 
+@dataclass(frozen=True)
+class Month(Backlog):
+    """One transaction whose ids, read as seconds, cover January 1 to 30, 1971."""
+
+    records: int = 432_000
+
+    @property
+    def topic(self) -> str:
+        return "bench_month"
+
+    def ids_at(self, numbers: np.ndarray) -> np.ndarray:
+        return 365 * 86_400 + 6 * numbers
+
+
 class Deployment:
     """One set of empty servers for all the pipelines that are added before it runs."""
 
@@ -76,8 +90,10 @@ class Deployment:
         transforms = (TRANSFORM.format(name=name, version=version + 1) for version in range(replays))
         (_PROJECT / JOBS / f"{name}.py").write_text(IMPORTS + "".join(transforms))
         # Read in these units, consecutive ids span weeks, and random ones 12 days.
-        time_column = f", paid_at timestamp({'nanos' if sink == 'upsert' else 'seconds'}) from id"
-        arguments = name, sink, backlog.topic, COLUMNS + time_column * self._is_dated, keeps_records
+        is_month = isinstance(backlog, Month)
+        time_column = f", paid_at timestamp({'nanos' if sink == 'upsert' and not is_month else 'seconds'}) from id"
+        columns = COLUMNS + time_column * (self._is_dated or is_month)
+        arguments = name, sink, backlog.topic, columns, "paid_at" if is_month else None, keeps_records
         pipeline = DeployedPipeline(self, arguments, versioned_spec(*arguments, 0), backlog)
         pipeline.deploy(0)
         self._pipelines.append(pipeline)
@@ -105,10 +121,12 @@ class DeployedPipeline:
     """A pipeline that gets a new version of its code before each replay. `spec` is version 0."""
 
     deployment: Deployment
-    arguments: tuple[str, str, str, str, bool]
+    arguments: tuple[str, str, str, str, str | None, bool]
     spec: Pipeline
     backlog: Backlog
     version: int = 0
+    _day: date | None = None
+    """The only date to which `version` was applied."""
 
     @property
     def stack(self) -> Stack:
@@ -153,16 +171,30 @@ class DeployedPipeline:
         url = f"{self.stack.airflow_url}/api/v2/backfills"
         return self._time("backfill", lambda: httpx.post(url, json=body, timeout=60).raise_for_status())
 
-    def replay(self) -> Timing:
-        arguments = ["replay", self.spec.name, "--from=1", f"--to={max(self.commits())}", "--reason=benchmark"]
+    def replay(self, day: date | None = None) -> Timing:
+        """Replay every transaction, or one day of a `Month`."""
+        which = [f"--from-time={day}", f"--to-time={day}"] if day else ["--from=1", f"--to={max(self.commits())}"]
+        self._day = day
+        return self._time("day" if day else "replay", lambda: self._queue("replay", *which))
 
-        def request() -> None:
-            command = [Path(sys.executable).with_name("ratchet"), *arguments]
-            subprocess.run(command, env={**os.environ, **self.deployment.env}, check=True, stdout=subprocess.DEVNULL)
-            # Maintenance would start the first run at some point in the next minute.
-            Runs(self.spec.name, self.stack).trigger()
+    def erase(self, number: int) -> Timing:
+        """Erase an account from the kept records of an Append."""
+        rows = sql.SQL("select count(*), count(*) filter (where account = %s) from {}")
+        query = rows.format(sql.Identifier(self.spec.sinks[0].name)), [account(number)]
+        with psycopg.connect(self.stack.ledger_url, autocommit=True) as conn, CpuMeter(self.stack.pids()) as cpu:
+            [(total, own)], started = conn.execute(*query), datetime.now(UTC)
+            self._queue("erase", "kept_records", f"account={account(number)}", "--yes")
+            self._await_runs(started)
+            if not own or conn.execute(*query).fetchone() != (total - own, 0):
+                raise WrongOutput(f"The erasure did not delete exactly the {own} rows of {account(number)}.")
+        [(ended,)] = self._query("select max(committed_at) from ratchet.transactions where pipeline = %s")
+        return Timing((ended - started).total_seconds(), cpu.seconds[MACHINE])
 
-        return self._time("replay", request)
+    def _queue(self, name: str, *arguments: str) -> None:
+        command = [Path(sys.executable).with_name("ratchet"), name, self.spec.name, *arguments, "--reason=benchmark"]
+        subprocess.run(command, env={**os.environ, **self.deployment.env}, check=True, stdout=subprocess.DEVNULL)
+        # A baseline without the DAG ratchet-replays would wait up to a minute for maintenance.
+        Runs(self.spec.name, self.stack).trigger()
 
     def commits(self) -> dict[int, int]:
         """Return the number of committed results by txid."""
@@ -218,7 +250,8 @@ class DeployedPipeline:
 
     def _check(self) -> None:
         """Raise WrongOutput unless the sink has the result of the deployed version."""
-        table, expected = self.spec.sinks[0].name, _Shifted({}, self.backlog.records, of=self.backlog, by=self.version)
+        table = self.spec.sinks[0].name
+        expected = _Shifted({}, self.backlog.records, of=self.backlog, by=self.version, day=self._day)
         if not self._has_totals:
             check_table(self.stack.ledger_url, table, expected)
             return
@@ -241,9 +274,12 @@ class _Shifted(Backlog):
 
     of: Backlog
     by: int
+    day: date | None
+    """If set, the other days of a `Month` have the previous version."""
 
     def ids_at(self, numbers: np.ndarray) -> np.ndarray:
         return self.of.ids_at(numbers)
 
     def scores_of(self, ids: np.ndarray) -> np.ndarray:
-        return self.of.scores_of(ids) + self.by
+        is_earlier = ids.astype("datetime64[s]").astype("datetime64[D]") != np.datetime64(self.day) if self.day else 0
+        return self.of.scores_of(ids) + self.by - is_earlier

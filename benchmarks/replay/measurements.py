@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import date
 from statistics import median
 
 from benchmarks.backlog import Backlog
 from benchmarks.end_to_end.workloads import WORKLOADS
-from benchmarks.replay.deployment import DeployedPipeline, Deployment, Timing
+from benchmarks.replay.deployment import DeployedPipeline, Deployment, Month, Timing
 
 Measure = Callable[[], dict[str, float]]
 SMALL_RECORDS, HISTORY_RECORDS = 1_000, 200
@@ -55,6 +56,28 @@ def history(deployment: Deployment, transactions: int) -> Measure:
         for pipeline in pipelines.values():
             pipeline.load_without_airflow()
         return _medians([{name: pipeline.backfill() for name, pipeline in pipelines.items()}])
+
+    return measure
+
+
+def one_day(deployment: Deployment, sink: str, runs: int) -> Measure:
+    """Alternate replays of a transaction that holds 30 days with replays of one of these days."""
+    pipeline = deployment.add(f"day_{sink}", sink, Month({}), replays=2 * runs)
+
+    def measure() -> dict[str, float]:
+        pipeline.load()
+        return _medians([{"whole": pipeline.replay(), "day": pipeline.replay(date(1971, 1, 15))} for _ in range(runs)])
+
+    return measure
+
+
+def erasure(deployment: Deployment, runs: int) -> Measure:
+    """Erase accounts that each occur in 20 of 500 small transactions."""
+    pipeline = deployment.add("erasure", "append", Backlog({}, 20_000, max_records=40), keeps_records=True)
+
+    def measure() -> dict[str, float]:
+        pipeline.load_without_airflow()
+        return _medians([{"erasure": pipeline.erase(number)} for number in range(runs)]) | {"limit": 20}
 
     return measure
 

@@ -16,9 +16,13 @@ def add_{version}(records: pa.Table) -> dict[str, pa.Table]:
 """
 
 
-def versioned_spec(name: str, sink: str, topic: str, columns: str, keeps_records: bool, version: int) -> Pipeline:
+def versioned_spec(
+    name: str, sink: str, topic: str, columns: str, event_time: str | None, keeps_records: bool, version: int
+) -> Pipeline:
     """Return a pipeline with default sizes that adds `version` to every score. Version 0 has no transform."""
     changes = {"schedule": "@daily", "transform": f"{JOBS}.{name}:add_{version}" if version else None}
+    if event_time:
+        changes["event_time"] = event_time
     if keeps_records:
         changes["keep_records"] = "forever"
     spec = build_spec(name, sink, topic, re.sub(r"\(\w+\) from \w+", "", columns), "")
