@@ -50,7 +50,6 @@ nav:
       - guides/transforms.md
       - guides/porting.md
       - guides/backfill.md
-      - guides/event-time.md
       - guides/periods.md
       - guides/formats.md
       - guides/debezium.md
@@ -79,10 +78,6 @@ nav:
       - operations/monitoring.md
       - operations/ui.md
       - operations/runbook.md
-      - operations/replay.md
-      - operations/preview.md
-      - operations/changes.md
-      - operations/kept-records.md
       - operations/erasure.md
       - operations/retention.md
       - operations/repair-delta.md
@@ -95,7 +90,6 @@ nav:
       - reference/types.md
       - reference/generated-specs.md
       - reference/transaction-sizes.md
-      - reference/replay.md
       - reference/connections.md
       - reference/destinations.md
       - reference/errors.md

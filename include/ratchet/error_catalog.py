@@ -321,10 +321,13 @@ EXPLAINED = (
         errors.NotRevisable,
         "The transaction cannot be reprocessed.",
         "A replay, release or cleared run targets a transaction whose records Kafka has deleted, or that is compacted, "
-        "expired, erased or pruned, or is ineligible for another reason given in the message.",
+        "expired, erased or pruned, or is ineligible for another reason given in the message, as when a sink cannot "
+        "keep the rows that a dated replay or an erasure does not select.",
         "nothing; the previous result remains",
         (
             "Read the reason in the message. Deletion, compaction, expiry, erasure and pruning cannot be undone.",
+            "If a sink cannot keep the other rows, preview and run the replay by txid that the message names, or the "
+            "erasure with `--whole`. Both apply the current code to all records of the transaction.",
             "To keep future transactions replayable for longer, set or increase `keep_records` in the spec. Without "
             "it, increase the topic's `retention.ms` and `retention.bytes`, and the spec's `keep_deltas`.",
             "Run `ratchet validate`, which names the limits that remain with `keep_records`, such as a sink's `keep`.",

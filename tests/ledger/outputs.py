@@ -9,9 +9,9 @@ from ratchet.spark.servers import Servers
 from ratchet.testing.records import batch_of
 
 
-def sandbox_outputs(box, work):
+def sandbox_outputs(box, work, tally=None):
     path, inputs = box._path(work)
-    return path.tables(inputs, Tally())
+    return path.tables(inputs, tally or Tally())
 
 
 def outputs_of(spec, records, work, endpoints=None, tally=None, offsets=None):

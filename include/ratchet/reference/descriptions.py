@@ -100,7 +100,7 @@ FIELDS: Mapping[type, Mapping[str, str]] = {
         ),
         "keep_deltas": (
             "How long a committed transaction can be replayed, if the pipeline has a keyed sink. Older deltas are "
-            "compacted."
+            "compacted, and their [row chunks](ledger.md#row-chunks) deleted. `keep_records` extends this period."
         ),
         "plan": (
             'How far a run reads: `"stable"` to Kafka\'s last stable offset, or `"interval"` to the end of the run\'s '

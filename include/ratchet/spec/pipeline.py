@@ -114,11 +114,11 @@ class Pipeline(Declaration, frozen=True):
     close: Periods | None = None
     """Makes [periods of event time final](../guides/periods.md), and announces them to other DAGs."""
     keep_records: timedelta | Literal["forever"] | None = None
-    """How long the ledger [keeps each transaction's input](../operations/kept-records.md), so that replays do not need
-    Kafka: a `timedelta`, or `"forever"`. By default no records are kept."""
+    """How long the ledger [keeps each transaction's input](../guides/backfill.md#kept-records), so that replays do not
+    need Kafka: a `timedelta`, or `"forever"`. By default no records are kept."""
     event_time: Annotated[str, Field(min_length=1)] | None = Field(default=None, validate_default=True)
-    """The source's timestamp or date column that the [dates of a backfill or replay](../guides/event-time.md) refer
-    to. It defaults to the column of `close`. Without either, they mean Kafka's timestamps."""
+    """The source's timestamp or date column that the [dates of a backfill or replay](../guides/backfill.md#event-time)
+    refer to. It defaults to the column of `close`. Without either, they mean Kafka's timestamps."""
     topic_pattern: str | None = None
     """With `routes`: a regular expression for the whole names of the topics that should have a route. `ratchet status`
     names those that have none. It does not change which topics are read."""

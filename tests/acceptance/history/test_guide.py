@@ -8,13 +8,14 @@ import pytest
 
 from ratchet.dev.stack import CHECKOUT
 from tests.acceptance.followed import BLOCK
-from tests.ledger.guides.example import Block
+from tests.ledger.guides.example import Block, blocks_of
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
 
 
 def blocks(language):
-    page = (CHECKOUT / "docs/guides/backfill.md").read_text()
+    """Return the blocks of the worked example."""
+    page = (CHECKOUT / "docs/guides/backfill.md").read_text().partition("\n## Which records are replayed\n")[0]
     return [text.removeprefix("ratchet ") for _, kind, _, text in BLOCK.findall(page) if kind == language]
 
 
@@ -23,7 +24,8 @@ def test_guide(project):
     (spec,), (records,) = blocks("python"), blocks("json")
     loaded, previewed, *later = blocks("text")
     loaded, corrected, dated, reverted = (Block("text", "", text).table()[1:] for text in (loaded, *later))
-    preview, backfill, replay, status = blocks("sh")
+    preview, backfill, replay = blocks("sh")
+    (status,) = blocks_of("backfill.md", "### See how far back you can correct")
     dates = [datetime.fromisoformat(each) for each in re.findall(r"-date (\S+)", backfill)]
 
     def totals():
@@ -50,4 +52,4 @@ def test_guide(project):
     with fees.triggering():
         fees.ratchet(replay)
     assert totals() == reverted
-    assert "2026-02-27" in fees.ratchet(status)
+    assert "2026-02-27" in fees.ratchet(status.text.removeprefix("ratchet "))

@@ -1,16 +1,10 @@
 """Every guide opens with an example that works, and ends with its limits."""
 
 import re
-from datetime import datetime, timedelta
-from zoneinfo import ZoneInfo
 
 import pandas as pd
 import pytest
 
-from ratchet.ledger.connection import Ledger
-from ratchet.ledger.times.time_range import Period
-from ratchet.ledger.transactions import read_line
-from ratchet.protocol.times.time_ranges import Overlap, overlapping
 from tests.unit.test_docs import ROOT, blocks
 
 from .example import GUIDES, blocks_of, opening
@@ -63,14 +57,6 @@ def test_wrong_output_fails(postgres):
         opening("pipelines.md", postgres.ledger_url, {"12.25": "22.25"}, heading="## Keep totals"),
     ):
         pass
-
-
-@pytest.mark.slow
-def test_event_time_selects_the_late_payment(postgres):
-    day = datetime(2026, 6, 15, tzinfo=ZoneInfo("Europe/Berlin"))
-    with opening("event-time.md", postgres.ledger_url) as box, Ledger(box.url) as ledger, ledger.begin() as conn:
-        period = Period(day, day + timedelta(days=1))
-        assert overlapping(conn, box.spec, read_line(conn, "payments"), period) == Overlap((2,))
 
 
 def test_readme_shows_the_tested_backfill():

@@ -14,9 +14,11 @@ from ratchet.errors import TransformError
 from ratchet.operate import gaps
 from ratchet.operate.dates import parse_period
 from ratchet.operate.deletion.erase_records import erase_records
+from ratchet.operate.replays import plan
 from ratchet.operate.replays.impact import describe, summarize
 from ratchet.operate.replays.preview import preview
 from ratchet.sinks.lookup import sinks_of
+from ratchet.spark.execution.tally import Tally
 from ratchet.spark.writing import Encoding
 from ratchet.testing import Sandbox
 from tests.ledger.outputs import sandbox_outputs
@@ -59,12 +61,14 @@ class Baskets(Sandbox):
         return {}
 
     def reprocess(self, works, take):
+        tally = Tally()
         for work in works:
             work = replace(work, ledger_url=self.url)
-            outputs = sandbox_outputs(self, work)
+            outputs = sandbox_outputs(self, work, tally)
             for sink in (each for each in sinks_of(self.spec) if each.name in outputs):
                 parts = Encoding(sink, work.ranges, False)(iter(outputs[sink.name].to_batches()))
                 take(sink, (part["part"][0].as_py() for part in parts))
+        return tally.selected
 
     def preview(self, *txids, **options):
         return preview(self._ledger, self.spec, self.reprocess, txids, **options)
@@ -136,10 +140,17 @@ def baskets(postgres):
         yield load
 
 
-def test_late_records_change_another_date(baskets):
+def test_late_record_changes_only_its_own_date(baskets):
     box = baskets()
     box.rule = double
-    assert f"```text\n{box.check(2, 4, period=MARCH_11)}\n```" in (ROOT / "docs/operations/preview.md").read_text()
+
+    def replay_the_date():
+        with box._ledger.snapshot() as conn:
+            planned = plan.plan(conn, box.spec, plan.Selection(MARCH_11))
+        plan.queue(box._ledger, box.spec, planned, "a test", "me")
+
+    text = box.check(2, 4, period=MARCH_11, action=replay_the_date)
+    assert f"```text\n{text}\n```" in (ROOT / "docs/guides/backfill.md").read_text()
 
 
 @slow

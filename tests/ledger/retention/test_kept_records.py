@@ -206,7 +206,7 @@ def test_documented_restore(open_shop, tmp_path):
     shop.box.query(CORRUPT)
     with pytest.raises(KeptRecordsDamaged):
         shop.box.replay(2)
-    script = re.search(r"```sh\n(ROWS=.*?)```", (CHECKOUT / "docs/operations/kept-records.md").read_text(), re.S)[1]
+    script = re.search(r"```sh\n(ROWS=.*?)```", (CHECKOUT / "docs/operations/runbook.md").read_text(), re.S)[1]
     script = script.replace("'orders' and txid = 7", "'shop' and txid = 2")
     env = {"PATH": os.environ["PATH"], "BACKUP_URL": backup.url, "OWNER_URL": shop.box.url}
     subprocess.run(["bash", "-ec", script], env=env, cwd=tmp_path, check=True)

@@ -97,7 +97,7 @@ def status_lines(pipeline: str, gaps: Sequence[GapReport]) -> Iterator[str]:
     if len(accepted) > _LISTED:
         yield f"`ratchet status {pipeline} --json` lists {counted(len(accepted) - _LISTED, 'older accepted gap')}"
     if any(each.destination for each in accepted):
-        yield "a replay or a rebuild can still fill most gaps of a destination; see docs/reference/replay.md"
+        yield "a replay or a rebuild can still fill most gaps of a destination; see docs/reference/limits.md"
 
 
 def problem_of(gap: Gap) -> str:
