@@ -11,7 +11,7 @@ from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.replays import replay
 from ratchet.testing import Sandbox
 from tests.ledger.erasure.sandbox import ALICE
-from tests.ledger.erasure.test_deletions import HISTORIES, needs_spark, spec_with  # noqa: F401
+from tests.ledger.erasure.test_deletions import HISTORIES, spec_with
 from tests.ledger.test_roles import roles  # noqa: F401
 
 from .releases import FORMAT_4, FORMAT_5, VERSION_0_4, extract, python

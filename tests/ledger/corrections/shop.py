@@ -79,7 +79,7 @@ class Shop(ErasingSandbox):
     def correct(self, first, last=None, **options):
         assert not self.ask(first, last, **options).problems
         self.commit()
-        assert self.verify() == []
+        assert (faults := self.verify()) == [], faults
 
     def amounts(self, sink="orders"):
         return [row["amount"] for row in self.query(f"select amount from {sink} order by _offset")]

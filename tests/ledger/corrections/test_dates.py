@@ -93,7 +93,10 @@ def test_changed_columns_apply_only_to_selected_rows(shop):
     for each in ([*nullable, sinks[2]], sinks):
         box.deploy(declare(each, f"{COLUMNS}, fee int"))
     for on, box.rate in ((2, 4), (1, 1)):
-        box.correct(on, accept_loss=True)
+        assert not box.ask(on, accept_loss=True).problems
+        box.commit()
+        [finding] = box.verify()
+        assert "partial totals in amount_max" in finding
     rows = box.query('select iban, fee from ratchet_delta."public.orders" order by _offset')
     assert [tuple(row.values()) for row in rows] == [(None, 1), (None, 2), ("DE3", None)]
     assert box.query("select amount, fee from latest") == [{"amount": 10, "fee": None}]

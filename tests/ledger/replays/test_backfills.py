@@ -47,9 +47,10 @@ class Runs(Sandbox):
     def runner(self, run_id, clear=0):
         return Runner(self._ledger, self.spec, Run("sales", run_id, clear), self._topic, lambda *_: True)
 
-    def backfill(self, number, since=None, clear=0):
+    def backfill(self, number, since=None, clear=0, of=None):
         runner = self.runner(f"day_{number}", clear)
-        runner.submit(runner.plan_period(Period(day(number), day(number + 1)), since, load=True), "a test")
+        period, others = Period(day(number), day(number + 1)), of and (Period(day(of[0]), day(of[-1] + 1)),)
+        runner.submit(runner.plan_period(period, since, load=True, others=others), "a test")
         return runner
 
     def process(self, begun):
@@ -96,28 +97,28 @@ def test_backfill_replays_and_loads_its_period(loaded):
     box = loaded([1], [2, 3], [3], [4, 2], [5])
     box._append(records(2))
     succeeded, summary = box.complete(box.backfill(2))
-    assert succeeded and box.values() == [-1, 2, 3, -3, 4, 2, -5, 2]
-    assert "transactions 2, 4," in summary and "sales: 4 rows changed" in summary and "Loaded transaction 6" in summary
+    assert succeeded and box.values() == [-1, 2, -3, -3, -4, 2, -5, 2]
+    assert "transactions 2, 4," in summary and "sales: 2 rows changed" in summary and "Loaded transaction 6" in summary
     assert box.verify() == []
 
 
 @pytest.mark.slow
 def test_shared_transaction_is_replayed_once(loaded):
     box, created = loaded([1, 2, 3]), datetime.now(UTC)
-    first = box.backfill(1, created)
+    first = box.backfill(1, created, of=(1, 3))
     assert isinstance(first.begin(), Begun)
-    second = box.backfill(2, created)
+    second = box.backfill(2, created, of=(1, 3))
     assert box.work(second).run_id == "day_1"
     (first_done, own), (second_done, sibling) = map(box.complete, (first, second))
     assert first_done and second_done and all("sales: 3 rows changed" in note for note in (own, sibling))
     assert "transaction 1, so the counts above overlap with theirs" in sibling and "overlap" not in own
-    assert box.complete(box.backfill(3, created))[0] and box.replayed() == [1]
+    assert box.complete(box.backfill(3, created, of=(1, 3)))[0] and box.replayed() == [1]
     assert box.complete(box.backfill(3, clear=1))[0] and box.replayed() == [1, 1]
 
 
 def test_waiting_run_adopts_a_failed_runs_replay(loaded):
     box, created = loaded([1, 2]), datetime.now(UTC)
-    first, second = box.backfill(1, created), box.backfill(2, created)
+    first, second = box.backfill(1, created, of=(1, 2)), box.backfill(2, created, of=(1, 2))
     first.begin()
     succeeded, summary = box.settle(first)
     assert not succeeded and "is unfinished" in summary
@@ -220,7 +221,7 @@ def test_two_large_replays_run_at_once(loaded, monkeypatch, large, started):
         box.process(each)
         commit(box._ledger, box.spec, each.claim)
     assert box.complete(backfill)[0] and box.replayed() == [1, 2, 3]
-    assert box.values() == [1, 1, 1, 2, 1, 3] and box.verify() == []
+    assert box.values() == [1, 1, 1, -2, 1, -3] and box.verify() == []
 
 
 @pytest.mark.parametrize("holder", ["another replay", "the same replay", "compaction", "a replay with delivery"])
