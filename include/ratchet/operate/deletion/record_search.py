@@ -24,7 +24,8 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.topics import Topics
 from ratchet.operate.deletion.record_conditions import Conditions
 from ratchet.operate.deletion.record_formats import readings_of
-from ratchet.operate.deletion.record_matcher import Matcher, Verdicts, mask_of
+from ratchet.operate.deletion.record_matcher import Matcher, Verdicts
+from ratchet.operate.deletion.record_text import mentions
 from ratchet.operate.replays.schemas import endpoints_for
 from ratchet.source.kept import reader
 from ratchet.spec.pipeline import Pipeline
@@ -35,8 +36,6 @@ from ratchet.values.txids import Txids
 MAX_RECORDS = 1_000_000
 """The most records that one command erases."""
 _EXAMPLES = 5
-_DISTINCTIVE_BYTES = 5
-"""A shorter value occurs in other records by chance."""
 _Key = tuple[str, bytes]
 """A topic and a Kafka key."""
 
@@ -162,7 +161,8 @@ class Search:
             self._keys |= chunk.keys(records, verdicts.matches)
             self._has_deletions |= bool(verdicts.deletions.any())
             self._note_doubts(chunk, chunk.matchers, records, verdicts)
-            self._note_mentions(chunk, records.filter(pa.array(~verdicts.matches & ~verdicts.deletions)))
+            rest = records.filter(pa.array(~verdicts.matches & ~verdicts.deletions))
+            self.mentions.add(chunk.locations(rest, mentions(rest, self.conditions, self.sources[chunk.topic])))
         self._check_size(len(self.matches))
 
     def _note_doubts(self, chunk: _Chunk, matchers: _Matchers, records: pa.RecordBatch, verdicts: Verdicts) -> None:
@@ -177,12 +177,6 @@ class Search:
                 sample.add(
                     sorted({at for each in alternatives for at in chunk.locations(rest, each.compare(rest).matches)})
                 )
-
-    def _note_mentions(self, chunk: _Chunk, records: pa.RecordBatch) -> None:
-        text = max(self.conditions.texts, key=len)
-        if len(text) >= _DISTINCTIVE_BYTES:
-            keys, values = (mask_of(pc.match_substring(records.column(name), text)) for name in ("_key", "_value"))
-            self.mentions.add(chunk.locations(records, keys | values))
 
     def _follow_keys(self) -> None:
         """Add the deletions of the matches' Kafka keys, unless the key also has other customers' records."""
