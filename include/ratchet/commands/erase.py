@@ -49,7 +49,7 @@ def erase(
     from ratchet.operate.deletion.erase import describe_key, is_keyed, lines_of, parse_conditions
     from ratchet.operate.deletion.erase import erase as run
     from ratchet.operate.deletion.erase_direct import record_deletion
-    from ratchet.operate.deletion.remaining_copies import kept_records_name
+    from ratchet.protocol.kept.erasures import kept_records_name
     from ratchet.spec.loading import load_pipeline
 
     spec, why, values = load_pipeline(name), parse_reason(reason), parse_conditions(key)

@@ -31,7 +31,6 @@ from ratchet.operate.deletion.record_conditions import Conditions
 from ratchet.operate.deletion.record_copies import AFTER_COPY, copies_after
 from ratchet.operate.deletion.record_formats import check_formats, sources_of
 from ratchet.operate.deletion.record_search import Search
-from ratchet.operate.deletion.remaining_copies import KEPT_RECORDS
 from ratchet.operate.deletion.shortfalls import Shortfalls
 from ratchet.operate.deletion.sink_check import Findings, SinkCheck, count_rows
 from ratchet.operate.replays.advice import lookup_warning
@@ -39,6 +38,7 @@ from ratchet.operate.snapshot.versions import summaries
 from ratchet.protocol import orphans
 from ratchet.protocol.gate_kinds import Condition
 from ratchet.protocol.kept import erasures, remaining_rows
+from ratchet.protocol.kept.erasures import KEPT_RECORDS
 from ratchet.protocol.kept.kept_horizon import first_to_copy
 from ratchet.protocol.offsets.generations import source_of
 from ratchet.protocol.revisions import replays
@@ -46,7 +46,7 @@ from ratchet.protocol.revisions.eligibility import Reason
 from ratchet.sinks.schema import validation
 from ratchet.sinks.upsert import Upsert
 from ratchet.source.kept import writer
-from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
@@ -113,6 +113,7 @@ def erase_records(
         _apply(conn, search, plan, coverage.obstacles, reason, who)
         for each in masked:
             record_erasures.record_masked(conn, spec.name, *each)
+        remaining_rows.add(conn, spec.name, {DEAD_LETTERS: list(search.own_undecodable)}, who, reason)
         _record_findings(conn, spec, coverage, findings, reason, who)
     orphans.discard_finished(ledger, spec.name)
     erasures.complete(ledger, spec)

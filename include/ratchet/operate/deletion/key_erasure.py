@@ -15,8 +15,9 @@ from ratchet.ledger import destination_gaps, steps
 from ratchet.ledger.records import record_erasures
 from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Line
-from ratchet.operate.deletion.remaining_copies import RemainingCopy, kept_records_name
+from ratchet.operate.deletion.remaining_copies import RemainingCopy
 from ratchet.protocol.kept import offline
+from ratchet.protocol.kept.erasures import kept_records_name
 from ratchet.protocol.revisions.applied import last_committed, voted_of
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.sinks import catalog, erasures

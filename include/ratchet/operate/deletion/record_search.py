@@ -117,6 +117,8 @@ class Search:
         self.skipped_topics = set[str]()
         self.mixed, self.undecodable, self.mentions, self.needed_deletions = Sample(), Sample(), Sample(), Sample()
         self.other_case, self.before, self.unmapped, self.replaced = Sample(), Sample(), Sample(), Sample()
+        self.own_undecodable, self.shared_undecodable = dict[Location, _Key](), list[Location]()
+        """The undecodable records with a Kafka key of the matches. A shared key also has other people's records."""
         self._keys = dict[Location, _Key]()
         self._has_deletions = False
 
@@ -128,7 +130,7 @@ class Search:
             self.searched = totals.txids & Txids.between(wanted[0], min(wanted[-1], self.line.head))
         for chunk in self._chunks():
             self._match(chunk)
-        if self._has_deletions and self._keys and self.conditions.offset is None:
+        if (self._has_deletions or self.undecodable.count) and self._keys and self.conditions.offset is None:
             self._follow_keys()
 
     def by_txid(self) -> dict[int, list[Position]]:
@@ -179,8 +181,12 @@ class Search:
                 )
 
     def _follow_keys(self) -> None:
-        """Add the deletions of the matches' Kafka keys, unless the key also has other customers' records."""
-        keys, deletions, shared = set(self._keys.values()), dict[Location, _Key](), set[_Key]()
+        """Add the deletions of the matches' Kafka keys, unless the key also has other customers' records.
+
+        The undecodable records of those keys are only noted, because nothing shows whose they are.
+        """
+        keys, shared = set(self._keys.values()), set[_Key]()
+        deletions, undecodable = dict[Location, _Key](), dict[Location, _Key]()
         wanted = {
             name: pa.array([key for topic, key in keys if topic == name], pa.binary()) for name in self.by_topic()
         }
@@ -191,7 +197,10 @@ class Search:
             verdicts = chunk.matchers.certain.compare(records)
             deletions |= chunk.keys(records, verdicts.deletions)
             shared.update(chunk.keys(records, verdicts.others & ~verdicts.deletions).values())
-            self._check_size(len(deletions))
+            undecodable |= chunk.keys(records, ~verdicts.decoded)
+            self._check_size(len(deletions) + len(undecodable))
+        self.own_undecodable = {at: key for at, key in undecodable.items() if key not in shared}
+        self.shared_undecodable = [at for at, key in undecodable.items() if key in shared]
         self.matches.update(at for at, key in deletions.items() if key not in shared)
         self.keep({at for at, key in deletions.items() if key in shared} & self.matches)
 

@@ -12,9 +12,10 @@ from ratchet.destinations.kafka.config import COMPACTION_ADVICE, TRUNCATE_ADVICE
 from ratchet.ledger import history, steps
 from ratchet.ledger.records import kept
 from ratchet.ledger.rows import DestinationRow, Line
-from ratchet.ledger.schema import SCHEMA, chunks, events
+from ratchet.ledger.schema import chunks, events
 from ratchet.operate.migration.removed_sinks import RemovedSink, removed_sinks
 from ratchet.protocol.committers import DETAIL
+from ratchet.protocol.kept.erasures import kept_records_name
 from ratchet.protocol.kept.kept_horizon import first_kept
 from ratchet.sinks import retention
 from ratchet.sinks.append_only import Kept
@@ -23,8 +24,6 @@ from ratchet.sinks.port import Sink
 from ratchet.sinks.types import ALL
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.quoting import command_for, shell_word, sql_name
-
-KEPT_RECORDS = "kept_records"
 
 
 @dataclass(frozen=True)
@@ -51,11 +50,6 @@ def remaining_copies(conn: Connection, spec: Pipeline, line: Line, erased: Sink)
     for destination in steps.destinations_of(conn, spec.name):
         yield in_destination(conn, destination, sinks.get(destination.sink), erased.name)
     yield from outside_sinks(conn, spec, line)
-
-
-def kept_records_name(spec: Pipeline) -> str:
-    """Return the argument that selects the kept records. A sink with the usual name takes precedence."""
-    return f"{SCHEMA}.{KEPT_RECORDS}" if any(sink.name == KEPT_RECORDS for sink in spec.sinks) else KEPT_RECORDS
 
 
 def in_removed_sinks(conn: Connection, spec: Pipeline) -> Iterator[RemainingCopy]:

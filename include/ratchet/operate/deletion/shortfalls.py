@@ -10,8 +10,9 @@ from ratchet.operate.deletion.coverage import Coverage
 from ratchet.operate.deletion.key_erasure import NULL
 from ratchet.operate.deletion.record_formats import branch_of
 from ratchet.operate.deletion.record_search import Location, Search
-from ratchet.operate.deletion.remaining_copies import RemainingCopy, kept_records_name
+from ratchet.operate.deletion.remaining_copies import RemainingCopy
 from ratchet.operate.deletion.sink_check import Findings, Row, count_rows
+from ratchet.protocol.kept.erasures import kept_records_name
 from ratchet.sinks.port import Sink
 from ratchet.spec.quoting import command_for
 from ratchet.spec.source import DeclaredFormat
@@ -43,6 +44,7 @@ class Shortfalls:
                 "format no longer reads. If that field was renamed, erase by position: "
                 f"{self._commands(map(self._by_position, unmapped.first))}"
             )
+        yield from self._undecodable()
         for each in self.findings:
             yield from self._remaining(each)
             yield from map(self._renamed, each.renamed)
@@ -94,6 +96,34 @@ class Shortfalls:
             location = f"superseded versions of {counted(len(each.hidden), 'key')} in the deltas of {each.sink.name}"
             commands = self._commands(self._from_sink(each, row) for row in each.hidden)
             yield RemainingCopy("database", location, f"To remove them now, erase the whole key: {commands}")
+
+    def _undecodable(self) -> Iterator[str]:
+        def describe(records: int) -> str:
+            subject = counted(records, "undecodable record has", "undecodable records have")
+            return f"{subject} the Kafka key of the customer's records"
+
+        if own := self.search.own_undecodable:
+            commands = self._commands(self._by_kafka_key(at, key) for at, (_, key) in own.items())
+            yield f"{describe(len(own))}. Run {commands}"
+        if shared := self.search.shared_undecodable:
+            yield (
+                f"{describe(len(shared))}, which other people's records have too. See `ratchet dlq "
+                f"{self.search.spec.name}`, and erase the customer's: {self._commands(map(self._by_position, shared))}"
+            )
+
+    def _by_kafka_key(self, at: Location, key: bytes) -> str:
+        """Return the erasure of a key, or of the one record if the key may not be printed or was not fully searched."""
+        search, text = self.search, key.decode(errors="replace")
+        values = search.conditions.texts
+        # The value can be in a binary or escaped key in any form.
+        is_plain = text.isascii() and text.isprintable() and not {"\\", "%"} & set(text) and bool(text)
+        is_withheld = search.spec.private or not is_plain or any(each.lower() in key.lower() for each in values)
+        if self.coverage.unselected or (is_withheld and key not in values):
+            return self._by_position(at)
+        topics = search.line.topics
+        route = [f"_topic={topics.name(at.partition)}"] if len(topics) > 1 else []
+        condition = f"_key={_PLACEHOLDER if is_withheld else text}"
+        return command_for("erase", search.spec.name, kept_records_name(search.spec), condition, *route)
 
     def _remaining(self, findings: Findings) -> Iterator[str]:
         name, unreachable = findings.sink.name, self.coverage.unreachable

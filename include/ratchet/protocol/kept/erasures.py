@@ -14,19 +14,22 @@ from ratchet.ledger.gaps import Gap, GapCause
 from ratchet.ledger.records import record_erasures
 from ratchet.ledger.records.record_erasures import NO_TRANSACTION, Entry
 from ratchet.ledger.rows import DestinationRow
+from ratchet.ledger.schema import SCHEMA
 from ratchet.ledger.transactions import lock_pipeline, lock_rows, read_line
 from ratchet.ledger.work import counted
-from ratchet.protocol.kept import remaining_rows
+from ratchet.protocol.kept import offline, remaining_rows
 from ratchet.protocol.revisions import replays
 from ratchet.sinks import erasures
 from ratchet.sinks.lookup import totals_of
 from ratchet.sinks.revisions import exchanged
 from ratchet.sinks.schema import validation
 from ratchet.sinks.totals import key_log
-from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.quoting import command_for
 from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
+
+KEPT_RECORDS = "kept_records"
 
 
 @dataclass(frozen=True)
@@ -43,7 +46,7 @@ def pending(conn: Connection, pipeline: str, spec: Pipeline | None = None) -> li
     if entries := record_erasures.incomplete(conn, pipeline):
         reasons = [*_replays(conn, pipeline, entries), *_deliveries(conn, pipeline, spec, entries)]
         reasons = reasons or [Pending("the maintenance DAG has yet to clear the key logs")]
-    return [*reasons, *_remaining(conn, pipeline)]
+    return [*reasons, *_remaining(conn, pipeline, spec)]
 
 
 def complete(ledger: Ledger, spec: Pipeline) -> list[str]:
@@ -80,23 +83,41 @@ def complete(ledger: Ledger, spec: Pipeline) -> list[str]:
     ]
 
 
+def kept_records_name(spec: Pipeline | None) -> str:
+    """Return the argument that selects the kept records. A sink with the usual name takes precedence."""
+    is_taken = spec and any(sink.name == KEPT_RECORDS for sink in spec.sinks)
+    return f"{SCHEMA}.{KEPT_RECORDS}" if is_taken else KEPT_RECORDS
+
+
 def in_progress(conn: Connection, pipeline: str, txids: Sequence[int]) -> Txids:
     """Select the transactions whose replay is queued or running."""
     running = (row.txid for row in replays.running(conn, pipeline, txids) if row.releases is None)
     return Txids.of((*running, *replays.queued(conn, pipeline, txids)))
 
 
-def _remaining(conn: Connection, pipeline: str) -> Iterator[Pending]:
+def _remaining(conn: Connection, pipeline: str, spec: Pipeline | None) -> Iterator[Pending]:
     for sink, references in remaining_rows.stored(conn, pipeline).items():
-        example, first = "", min(references)
+        position, first = list[str](), min(references)
         if len(first) > 1 and (line := read_line(conn, pipeline)):
             topic, partition = line.topics.place(first[1])
-            example = f", starting at _txid={first[0]} _topic={topic} _partition={partition} _offset={first[2]}"
+            position = [f"_txid={first[0]}", f"_topic={topic}", f"_partition={partition}", f"_offset={first[2]}"]
+        example = f", starting at {' '.join(position)}" if position else ""
+        arguments = [sink, "COLUMN=VALUE"]
+        if sink == DEAD_LETTERS:
+            arguments = [kept_records_name(spec) if _is_correctable(conn, pipeline, first[0]) else sink, *position]
         yield Pending(
             f"{sink} still has {counted(len(references), 'row')} of an erased customer{example}. Run "
-            f"`{command_for('erase', pipeline, sink, 'COLUMN=VALUE')}`, or repeat the erasure to check again",
+            f"`{command_for('erase', pipeline, *arguments)}`, or repeat the erasure to check again",
             needs_operator=True,
         )
+
+
+def _is_correctable(conn: Connection, pipeline: str, txid: int) -> bool:
+    """Return whether an erasure of this transaction's kept records is expected to reach its rows."""
+    is_abandoned = record_erasures.outdated(conn, pipeline, txid, txid) - record_erasures.unreplayed(conn, pipeline)
+    return offline.is_kept(conn, pipeline, txid) and not (
+        is_abandoned or erasures.affected_txids(conn, pipeline, txid, txid)
+    )
 
 
 def _replays(conn: Connection, pipeline: str, entries: Sequence[Entry]) -> Iterator[Pending]:
