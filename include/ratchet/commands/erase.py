@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import cache, partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -51,6 +52,7 @@ def erase(
     from ratchet.operate.deletion.erase_direct import record_deletion
     from ratchet.protocol.kept.erasures import kept_records_name
     from ratchet.spec.loading import load_pipeline
+    from ratchet.spec.pipeline import DEAD_LETTERS
 
     spec, why, values = load_pipeline(name), parse_reason(reason), parse_conditions(key)
     if sink == kept_records_name(spec) and not deleted:
@@ -61,7 +63,8 @@ def erase(
             with ledger_of_environment() as ledger:
                 plan = run(ledger, spec, sink, values, why, who(), dry_run=True)
             print_lines(describe_key(plan), err=True)
-        question = f"Delete the rows of {sink} with these values in {', '.join(values)}?"
+        letters = "" if sink == DEAD_LETTERS or is_keyed(spec, sink) else " and the dead letters"
+        question = f"Delete the rows of {sink}{letters} with these values in {', '.join(values)}?"
         typer.confirm(
             "Permanently rule out replays of these transactions?" if deleted else question, abort=True, err=True
         )
@@ -69,8 +72,10 @@ def erase(
         if deleted:
             result = record_deletion(ledger, spec, sink, values, why, who(), opener(spec), reporter.at, dry_run=dry_run)
         else:
-            result = run(ledger, spec, sink, values, why, who(), reporter.at, dry_run=dry_run)
+            endpoints = cache(partial(format_endpoints, spec))
+            result = run(ledger, spec, sink, values, why, who(), reporter.at, endpoints=endpoints, dry_run=dry_run)
     print_done(result, lines_of(result), as_json)
+    _check_complete(result)
 
 
 def _erase_records(spec: Pipeline, key: dict[str, str], why: str, *, ask: bool, dry_run: bool, as_json: bool) -> None:
@@ -104,8 +109,12 @@ def _erase_records(spec: Pipeline, key: dict[str, str], why: str, *, ask: bool, 
             preview=preview,
         )
     print_done(result, lines_of(result), as_json)
+    _check_complete(result)
+
+
+def _check_complete(result: Erased) -> None:
     if result.problems:
-        raise NotRevisable(f"{spec.name}: the erasure is incomplete. Follow the advice in the INCOMPLETE lines.")
+        raise NotRevisable(f"{result.pipeline}: the erasure is incomplete. Follow the advice in the INCOMPLETE lines.")
 
 
 def _with_effects(ledger: Ledger, spec: Pipeline, plan: Erased, erased: Mapping[int, Sequence[Position]]) -> Erased:

@@ -17,6 +17,7 @@ from sqlalchemy import (
     Executable,
     Select,
     and_,
+    any_,
     exists,
     func,
     insert,
@@ -51,9 +52,10 @@ def record(conn: Connection, row: Transaction) -> bool:
 
 
 def record_erasure(conn: Connection, pipeline: str, txid: int, sinks: Sequence[str]) -> StepRow:
-    """Number an erasure by key for delivery. The caller has the lock, and the pipeline has destinations.
+    """Number an erasure for delivery. The caller has the lock, and the pipeline has destinations.
 
-    `txid` is the last committed one. The negative revision identifies the step's key log, and matches no commit.
+    `txid` is the transaction that an Append has erased rows of, or the last committed one for an erasure by key. The
+    negative revision identifies the step's key log, and matches no commit.
     """
     step = _next_step(conn, pipeline).scalar_one()
     values = {"step": step, "token": new_token(), "txid": txid, "revision": -step, "erased_from": list(sinks)}
@@ -179,6 +181,13 @@ def has_earlier(conn: Connection, of: StepRow) -> bool:
     return conn.execute(select(exists().where(*same))).scalar_one()
 
 
+def is_erased_later(conn: Connection, of: StepRow, sink: str) -> bool:
+    """Whether a later step erases rows of the same transaction from an Append."""
+    c = steps.c
+    later = c.pipeline == of.pipeline, c.txid == of.txid, c.revision < -of.step, any_(c.erased_from) == sink
+    return conn.execute(select(exists().where(*later))).scalar_one()
+
+
 def register(conn: Connection, line: Line | None, named: Mapping[str, object]) -> DestinationRow:
     """Have a destination get what is decided from now on; the caller has the lock. `named` is what the spec says of it:
     pipeline, destination, sink, can_revise, direct.
@@ -240,7 +249,7 @@ def are_there(conn: Connection, pipeline: str, after: int, last: int) -> bool:
 
 
 def has_erasures(conn: Connection, pipeline: str, after: int, last: int) -> bool:
-    """Whether a step after `after`, up to `last`, is an erasure by key."""
+    """Whether a step after `after`, up to `last`, is an erasure."""
     return _has_erasures(conn, pipeline, after, last).scalar_one()
 
 

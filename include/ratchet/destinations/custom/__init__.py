@@ -20,10 +20,6 @@ class Custom(UserClassConfig, frozen=True):
     def user_methods(self) -> Mapping[str, tuple[str, ...]]:
         return {"mark": (), "apply": ("at", "to", "batch")}
 
-    def erasure_advice(self, *, keyed: bool) -> str:
-        rebuild = "" if keyed or not self.revisable else "Before a rebuild, delete its data and its commit marker. "
-        return rebuild + super().erasure_advice(keyed=keyed)
-
     def misfit_as_into(self) -> str:
         return f"{self.address}: Custom receives committed rows. Use to= for it, or TwoPhase to write from Spark"
 

@@ -3,7 +3,7 @@
 An entry is replayed once the sinks have lost its records, and complete once the destinations and key logs have too.
 A transaction with an entry is never read from Kafka again. Callers that change entries hold the pipeline's lock.
 
-An entry without a transaction tracks the delivery of an erasure by key, or the rows that an erasure could not reach.
+An entry without a transaction tracks the delivery of an erasure from a sink, or the rows that one could not reach.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def record(
 
 
 def record_delivery(conn: Connection, pipeline: str, step: int, who: str, reason: str) -> None:
-    """Record that an erasure by key is pending until the destinations have this commit sequence number."""
+    """Record that an erasure from a sink is pending until the destinations have this commit sequence number."""
     _record_without_transaction(conn, pipeline, who=who, reason=reason, replay_step=step)
 
 

@@ -20,9 +20,12 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.times import periods
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows, read_line, read_transaction
 from ratchet.ledger.work import counted
+from ratchet.operate.deletion import row_delivery
 from ratchet.operate.deletion.key_erasure import KeyErasure, check_key
+from ratchet.operate.deletion.letter_search import Endpoints, LetterMatches, search_letters
 from ratchet.operate.deletion.record_conditions import Conditions
-from ratchet.operate.deletion.remaining_copies import RemainingCopy, direct_removal, remaining_copies
+from ratchet.operate.deletion.record_search import Location
+from ratchet.operate.deletion.remaining_copies import RemainingCopy, direct_removal, list_commands, remaining_copies
 from ratchet.operate.migration.removed_sinks import removed_sinks
 from ratchet.operate.naming import TOPIC, resolve_partition
 from ratchet.protocol.kept import remaining_rows
@@ -31,13 +34,15 @@ from ratchet.protocol.revisions import replays
 from ratchet.protocol.revisions.applied import voted
 from ratchet.sinks import erasures
 from ratchet.sinks.append_only import Kept
+from ratchet.sinks.checksum import MODULUS
+from ratchet.sinks.dead_letters import DeadLetters
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink, Stretch
 from ratchet.sinks.schema import validation
 from ratchet.sinks.types import TXID
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-from ratchet.spec.quoting import printable
+from ratchet.spec.quoting import command_for, printable
 from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
 
@@ -57,6 +62,8 @@ class Erased:
     beyond: int
     dry_run: bool = False
     copies: tuple[RemainingCopy, ...] = ()
+    dead_letters: dict[int, int] = field(default_factory=dict[int, int])
+    """The customer's dead letters that an erasure from an Append deletes too, by txid."""
     cascaded: dict[str, int] = field(default_factory=dict[str, int])
     """The rows that foreign keys or triggers of an existing table delete, by table."""
     recorded: Literal["checked", "unchecked"] | None = None
@@ -70,7 +77,7 @@ class Erased:
     """What this erasure and earlier ones still wait for."""
     warnings: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
-    """The reasons why some rows stay in the sinks."""
+    """The reasons why some rows stay in the sinks, dead letters or destinations."""
     remaining: dict[str, int] = field(default_factory=dict[str, int])
     """The customer's rows that stay visible, by sink."""
     shared_keys: dict[str, int] = field(default_factory=dict[str, int])
@@ -130,10 +137,17 @@ def lines_of(result: Erased) -> list[str]:
         lines = [f"{prefix}: {rows} of {affected} {verb} erased; affected transactions can no longer be replayed"]
     else:
         lines = [f"{prefix}: up to transaction {result.head} no row has these values in {', '.join(result.columns)}"]
+    if letters := result.dead_letters:
+        lines.append(
+            f"{result.pipeline}: {'would erase' if result.dry_run else 'erased'} "
+            f"{counted(sum(letters.values()), 'dead letter')} with these values, which rules out replays and releases "
+            f"of {spans(letters)}"
+        )
     lines += [
         f"{prefix}: a foreign key or trigger also deletes {counted(rows, 'row')} in {table}"
         for table, rows in result.cascaded.items()
     ]
+    lines += [f"{result.pipeline}: INCOMPLETE: {each}" for each in result.problems]
     lines += [f"{result.pipeline}: ERASURE PENDING: {each}" for each in result.pending]
     lines += describe_copies(result)
     if result.beyond:
@@ -172,22 +186,25 @@ def erase(
     who: str,
     say: Callable[[str], None] = lambda _: None,
     *,
+    endpoints: Endpoints = dict,
     dry_run: bool = False,
 ) -> Erased:
     """Delete the rows that match every column of `key`, in one database transaction.
 
     The ledger records their count and checksum by transaction, without values, so that the remaining rows can be
     verified. Affected transactions can no longer be replayed, because that would restore the rows.
+    An erasure from an Append also deletes the matching dead letters, and is queued for the sink's destinations.
 
     Raises:
         SettingsError: The sink is direct or derived, a key, column or value is invalid, or a partition is ambiguous.
-        IllegalMove: The pipeline is not in the ledger, has undelivered rows, or keeps the records of this key.
+        IllegalMove: The pipeline is not in the ledger, keeps the records of this key, or has an attached
+            destination that would keep the rows.
     """
     with ledger.begin(dry_run=dry_run) as conn:
         target = _erasable_sink(conn, spec, sink, key)
         # A concurrent replay either commits first or is refused. Readers and live commits are not blocked.
         lock_rows(conn, spec.name)
-        # A concurrent commit must not lose rows before they are delivered.
+        # Deliveries are numbered under the commit lock.
         has_destinations = any(each.sink == target.name for each in steps.destinations_of(conn, spec.name))
         line = lock_pipeline(conn, spec.name) if has_destinations or target.key_columns else read_line(conn, spec.name)
         if line is None:
@@ -199,15 +216,64 @@ def erase(
         conn.execute(text("set local timezone to 'UTC'"))
         if isinstance(target, Keyed):
             return _erase_key(KeyErasure(conn, spec, line, target, key), reason, who, dry_run=dry_run)
-        if has_destinations and steps.is_behind(conn, spec.name):
-            raise IllegalMove(
-                f"{spec.name}: a destination has undelivered rows, so nothing was erased. Try again when "
-                f"`ratchet status {spec.name}` shows that it is up to date."
-            )
-        deleted = _deleted_elsewhere(conn, target)
-        erased = _delete_rows(conn, spec, target, resolve_partition(spec.name, line.topics, key), line, say)
-        cascaded = dict(_deleted_elsewhere(conn, target) - deleted)
-        return replace(record(conn, spec, line, target, key, erased, reason, who), dry_run=dry_run, cascaded=cascaded)
+        result = _erase_rows(conn, spec, line, target, key, reason, who, say, endpoints)
+        waiting = () if dry_run else tuple(each.message for each in pending(conn, spec.name, spec))
+        return replace(result, dry_run=dry_run, pending=waiting)
+
+
+def _erase_rows(
+    conn: Connection,
+    spec: Pipeline,
+    line: Line,
+    sink: Kept,
+    key: Mapping[str, str],
+    reason: str,
+    who: str,
+    say: Callable[[str], None],
+    endpoints: Endpoints,
+) -> Erased:
+    conditions, deleted = resolve_partition(spec.name, line.topics, key), _deleted_elsewhere(conn, sink)
+    erased = _delete_rows(conn, spec, sink, conditions, line, say)
+    cascaded = dict(_deleted_elsewhere(conn, sink) - deleted)
+    row_delivery.queue_deletion(conn, spec, line, sink, erased.keys(), reason, who)
+    letters = LetterMatches()
+    if sink.name != DEAD_LETTERS:
+        say(f"{spec.name}: searching the dead letters")
+        letters = search_letters(conn, spec, line, sink.name, conditions, endpoints)
+    remaining_rows.add(conn, spec.name, {DEAD_LETTERS: letters.likely}, who, reason)
+    if erased_letters := _delete_letters(conn, spec, line, letters.certain):
+        record(conn, spec, line, DeadLetters(), key, erased_letters, reason, who)
+    result = record(conn, spec, line, sink, key, erased, reason, who)
+    problems, copies = list(row_delivery.expired_copies(conn, spec.name, sink)), list(result.copies)
+    if letters.likely:
+        problems.append(
+            f"{counted(len(letters.likely), 'dead letter seems', 'dead letters seem')} to be the customer's too. See "
+            f"`ratchet dlq {spec.name}`, and run {_by_position(spec, line, letters.likely)}"
+        )
+    if letters.mentions:
+        location = f"{counted(len(letters.mentions), 'other dead letter')} with the value in the raw bytes"
+        removal = f"If they are the customer's, run {_by_position(spec, line, letters.mentions)}."
+        copies.insert(0, RemainingCopy("database", location, removal))
+    counts = {txid: rows for txid, (rows, _) in erased_letters.items()}
+    return replace(result, cascaded=cascaded, dead_letters=counts, problems=tuple(problems), copies=tuple(copies))
+
+
+def _delete_letters(
+    conn: Connection, spec: Pipeline, line: Line, locations: Sequence[Location]
+) -> dict[int, erasures.Sum]:
+    sums: dict[int, erasures.Sum] = {}
+    for at in locations:
+        position = dict(zip(remaining_rows.LOCATION, map(str, at), strict=True))
+        rows, checksum = _delete_rows(conn, spec, DeadLetters(), position, line, lambda _: None)[at.txid]
+        earlier_rows, earlier_checksum = sums.get(at.txid, (0, 0))
+        sums[at.txid] = earlier_rows + rows, (earlier_checksum + checksum) % MODULUS
+    return sums
+
+
+def _by_position(spec: Pipeline, line: Line, locations: Sequence[Location]) -> str:
+    return list_commands(
+        command_for("erase", spec.name, DEAD_LETTERS, *at.describe(line.topics).split()) for at in locations
+    )
 
 
 def _erase_key(erasure: KeyErasure, reason: str, who: str, *, dry_run: bool) -> Erased:

@@ -273,7 +273,10 @@ def _delete_batch(conn: Connection, spec: Pipeline, number: int) -> Prune:
     d = destinations.c
     is_marker = exists().where(d.pipeline == spec.name, steps.c.step.between(d.step, d.step + MARKER_LEAD))
     last_step = select(pipelines.c.step).where(pipelines.c.pipeline == spec.name).scalar_subquery()
-    conn.execute(delete(steps).where(*_between(steps, progress, 0, until), ~is_marker, steps.c.step < last_step))
+    # An erasure from an old transaction may have been queued since the prune began.
+    is_awaited = exists().where(d.pipeline == spec.name, d.detached_at.is_(None), d.step < steps.c.step)
+    obsolete_steps = ~is_marker, ~is_awaited, steps.c.step < last_step
+    conn.execute(delete(steps).where(*_between(steps, progress, 0, until), *obsolete_steps))
     rows[ranges.name] += _move_starts(conn, progress, until)
     take(ranges, *_between(ranges, progress, progress.reached, until))
     # Revisions are committed among later transactions, and their commits are part of the chain.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Literal
 
@@ -17,7 +17,6 @@ from ratchet.operate.migration.removed_sinks import RemovedSink, removed_sinks
 from ratchet.protocol.committers import DETAIL
 from ratchet.protocol.kept.erasures import kept_records_name
 from ratchet.protocol.kept.kept_horizon import first_kept
-from ratchet.sinks import retention
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
@@ -25,10 +24,12 @@ from ratchet.sinks.types import ALL
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.quoting import command_for, shell_word, sql_name
 
+_EXAMPLES = 5
+
 
 @dataclass(frozen=True)
 class RemainingCopy:
-    """A location that may still hold the erased data. `command` is the rebuild that `removal` recommends, if any."""
+    """A location that may still hold the erased data. `command` is the one that `removal` recommends, if any."""
 
     kind: Literal["destination", "sink", "source", "database", "logs"]
     location: str
@@ -50,6 +51,13 @@ def remaining_copies(conn: Connection, spec: Pipeline, line: Line, erased: Sink)
     for destination in steps.destinations_of(conn, spec.name):
         yield in_destination(conn, destination, sinks.get(destination.sink), erased.name)
     yield from outside_sinks(conn, spec, line)
+
+
+def list_commands(commands: Iterable[str]) -> str:
+    """Quote the first few distinct commands, and count the others."""
+    distinct = list(dict.fromkeys(commands))
+    more = f", and {len(distinct) - _EXAMPLES:,} more" if len(distinct) > _EXAMPLES else ""
+    return ", ".join(f"`{each}`" for each in distinct[:_EXAMPLES]) + more
 
 
 def in_removed_sinks(conn: Connection, spec: Pipeline) -> Iterator[RemainingCopy]:
@@ -156,14 +164,10 @@ def in_destination(conn: Connection, row: DestinationRow, sink: Sink | None, era
     if sink.is_direct:
         if steps.unpublished(conn, row.pipeline, row.destination):
             advice.append("It has unpublished commits, so repeat the deletion after their publication.")
-    elif sink.key_columns:
+    elif sink.key_columns or declared.can_revise:
         advice.append("The change is delivered automatically while the destination is attached.")
-    elif declared.can_revise:
-        if retention.last_expired_txid(conn, row.pipeline, [sink.table]):
-            advice.append("Delete the rows there directly, because a rebuild would also remove all expired rows.")
-        else:
-            command = command_for("attach", row.pipeline, row.destination, "--anew")
-            action = "rebuild" if row.is_attached else "rebuild and attach"
-            advice.append(f"Delete the rows there directly, or {action} it with `{command}`.")
+        if not row.is_attached:
+            command = command_for("attach", row.pipeline, row.destination)
+            advice.append(f"Run `{command}`.")
     advice.append(declared.erasure_advice(keyed=bool(sink.key_columns)))
     return RemainingCopy("destination", row.destination, " ".join(advice), command)

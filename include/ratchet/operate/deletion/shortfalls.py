@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from ratchet.ledger.work import counted
@@ -10,7 +10,7 @@ from ratchet.operate.deletion.coverage import Coverage
 from ratchet.operate.deletion.key_erasure import NULL
 from ratchet.operate.deletion.record_formats import branch_of
 from ratchet.operate.deletion.record_search import Location, Search
-from ratchet.operate.deletion.remaining_copies import RemainingCopy
+from ratchet.operate.deletion.remaining_copies import RemainingCopy, list_commands
 from ratchet.operate.deletion.sink_check import Findings, Row, count_rows
 from ratchet.protocol.kept.erasures import kept_records_name
 from ratchet.sinks.port import Sink
@@ -42,7 +42,7 @@ class Shortfalls:
             yield (
                 f"{counted(unmapped.count, 'kept record has', 'kept records have')} the value in a field that the "
                 "format no longer reads. If that field was renamed, erase by position: "
-                f"{self._commands(map(self._by_position, unmapped.first))}"
+                f"{list_commands(map(self._by_position, unmapped.first))}"
             )
         yield from self._undecodable()
         for each in self.findings:
@@ -94,7 +94,7 @@ class Shortfalls:
     def hidden_versions(self) -> Iterator[RemainingCopy]:
         for each in (each for each in self.findings if each.hidden):
             location = f"superseded versions of {counted(len(each.hidden), 'key')} in the deltas of {each.sink.name}"
-            commands = self._commands(self._from_sink(each, row) for row in each.hidden)
+            commands = list_commands(self._from_sink(each, row) for row in each.hidden)
             yield RemainingCopy("database", location, f"To remove them now, erase the whole key: {commands}")
 
     def _undecodable(self) -> Iterator[str]:
@@ -103,12 +103,12 @@ class Shortfalls:
             return f"{subject} the Kafka key of the customer's records"
 
         if own := self.search.own_undecodable:
-            commands = self._commands(self._by_kafka_key(at, key) for at, (_, key) in own.items())
+            commands = list_commands(self._by_kafka_key(at, key) for at, (_, key) in own.items())
             yield f"{describe(len(own))}. Run {commands}"
         if shared := self.search.shared_undecodable:
             yield (
                 f"{describe(len(shared))}, which other people's records have too. See `ratchet dlq "
-                f"{self.search.spec.name}`, and erase the customer's: {self._commands(map(self._by_position, shared))}"
+                f"{self.search.spec.name}`, and erase the customer's: {list_commands(map(self._by_position, shared))}"
             )
 
     def _by_kafka_key(self, at: Location, key: bytes) -> str:
@@ -128,13 +128,13 @@ class Shortfalls:
     def _remaining(self, findings: Findings) -> Iterator[str]:
         name, unreachable = findings.sink.name, self.coverage.unreachable
         if rows := [row for row in findings.remaining if row.txid in unreachable]:
-            commands = self._commands(self._from_sink(findings, row) for row in rows)
+            commands = list_commands(self._from_sink(findings, row) for row in rows)
             run = "When the replays have committed, run" if self.coverage.replayed else "Run"
             reverts = f"; {counted(findings.reverted, 'row')} will revert" if findings.reverted else ""
             yield f"{name} keeps {_count(rows)}, which no replay reaches{reverts}. {run} {commands}"
         if rows := [row for row in findings.remaining if row.txid not in unreachable]:
             locations = [row.reference for row in rows if isinstance(row.reference, Location)]
-            how = f": {self._commands(map(self._by_position, locations))}" if locations else " by other conditions"
+            how = f": {list_commands(map(self._by_position, locations))}" if locations else " by other conditions"
             caution = " (erasing a kept deletion restores its row)" if self.search.needed_deletions.count else ""
             yield (
                 f"{name} keeps {_count(rows)}, whose kept records are not erased. Replay them if the rows are "
@@ -146,7 +146,7 @@ class Shortfalls:
         return (
             f"{findings.sink.name} has the value in {' and '.join(findings.columns)}, in "
             f"{counted(count_rows(rows), 'row')} from {spans(row.txid for row in rows)}, which no replay reaches. If "
-            f"that identifies the customer, {when}run {self._commands(self._from_sink(findings, row) for row in rows)}"
+            f"that identifies the customer, {when}run {list_commands(self._from_sink(findings, row) for row in rows)}"
         )
 
     def _may_be_own(self, findings: Findings) -> bool:
@@ -161,7 +161,7 @@ class Shortfalls:
         return (
             f"in {findings.sink.name}, {counted(len(findings.shared), 'key keeps', 'keys keep')} versions that do not "
             f"match, and {counted(findings.reverted, 'row')} {verb} revert. Unless they are another "
-            f"person's, erase them too: {self._commands(self._whole_key(findings, row) for row in findings.shared)}"
+            f"person's, erase them too: {list_commands(self._whole_key(findings, row) for row in findings.shared)}"
         )
 
     def _whole_key(self, findings: Findings, row: Row) -> str:
@@ -197,12 +197,6 @@ class Shortfalls:
             is_withheld = self.search.spec.private or text.encode().lower() in map(bytes.lower, conditions.texts)
             arguments.append(f"{name}={_PLACEHOLDER if is_withheld else text}")
         return arguments
-
-    @staticmethod
-    def _commands(commands: Iterable[str]) -> str:
-        distinct = list(dict.fromkeys(commands))
-        more = f", and {len(distinct) - _EXAMPLES:,} more" if len(distinct) > _EXAMPLES else ""
-        return ", ".join(f"`{each}`" for each in distinct[:_EXAMPLES]) + more
 
 
 def _count(rows: Sequence[Row]) -> str:

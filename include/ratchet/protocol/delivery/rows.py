@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from sqlalchemy import Connection, and_, exists, func, select
+from sqlalchemy import BigInteger, Connection, and_, column, exists, func, select
 
 from ratchet.destinations import row_ids
 from ratchet.destinations.content import Change, Content, Puts
@@ -26,7 +26,7 @@ from ratchet.protocol.halt_report import command_for
 from ratchet.protocol.revisions.applied import voted_of
 from ratchet.protocol.revisions.resends import needs_all_keys
 from ratchet.protocol.votes import SinkVote, Voted, read_votes, rows_of, vote_from_json
-from ratchet.sinks import catalog, delta, erasures
+from ratchet.sinks import catalog, delta, erasures, retention
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema.widening import with_stored_types
 from ratchet.sinks.totals import key_log
@@ -58,7 +58,9 @@ def next_change(
             raise _missing_commit(target, at.step, line)
         return None
     if step.erased_from and not sink.key_columns:
-        return Mark(step.step, step.token), _no_rows(conn, step, sink)
+        is_affected = sink.name in step.erased_from and destination.can_revise
+        change = _remaining_rows(conn, target, step, sink, line) if is_affected else _no_rows(conn, step, sink)
+        return Mark(step.step, step.token), change
     if step.txid <= line.pruned and not sink.key_columns:
         raise _undeliverable(target, step, "was pruned")
     if sink.is_direct:
@@ -71,6 +73,9 @@ def next_change(
         # The replay of a voided transaction has nothing to replace.
         replaces = staged.replaces and (destination.can_revise or steps.has_earlier(conn, step))
         return Mark(step.step, step.token), replace(staged, replaces=replaces)
+    if not sink.key_columns and destination.can_revise and steps.is_erased_later(conn, step, sink.name):
+        # The erasure delivers the transaction's remaining rows.
+        return Mark(step.step, step.token), _no_rows(conn, step, sink)
     if not sink.key_columns:
         return Mark(step.step, step.token), _without_skipped(_change(conn, step, sink, destination), target.skips)
     last = steps.step_of(conn, target.pipeline, line.step)
@@ -120,6 +125,22 @@ def _no_rows(conn: Connection, step: StepRow, sink: Sink) -> Change | Staged:
     if sink.is_direct:
         return Staged(step.txid, step.revision, (), 0, False)
     return Change(driver_of(conn), sink.home, step.txid, _fields(conn, step, sink), step.revision, False, 0, ())
+
+
+def _remaining_rows(conn: Connection, target: DestinationRow, step: StepRow, sink: Sink, line: Line) -> Change:
+    """Return the change that replaces a transaction's rows with those that erasures have left in an Append."""
+    if step.txid <= retention.last_expired_txid(conn, step.pipeline, [sink.table]):
+        raise _undeliverable(target, step, "has expired from the sink")
+    writer = column("_writer", BigInteger)
+    by_writer = sink.rows_of(step.pipeline, step.txid).with_only_columns(writer, func.count()).group_by(writer)
+    counts: dict[int, int] = {each: rows for each, rows in conn.execute(by_writer)}
+    rows, fields = sum(counts.values()), sink.declared
+    if step.txid > line.pruned and (committed := voted_of(conn, step.pipeline, sink, step.txid)):
+        erased = erasures.sums_by_txid(conn, step.pipeline, sink.table, step.txid, step.txid)
+        # The other rows keep their values in columns that have been removed since.
+        rows, fields = committed.rows - erased[step.txid][0], committed.all_columns or fields
+    written = driver_of(conn), sink.home, step.txid, with_stored_types(conn, sink.home, fields)
+    return _without_skipped(Change(*written, step.revision, True, rows, tuple(counts)), target.skips)
 
 
 def _change(conn: Connection, step: StepRow, sink: Sink, destination: Destination) -> Change:

@@ -75,7 +75,7 @@ def complete(ledger: Ledger, spec: Pipeline) -> list[str]:
         record_erasures.mark_complete(conn, name, line.step)
         remaining_rows.recheck(conn, spec)
         sinks = ", ".join(remaining_rows.stored(conn, name))
-    subject = f"the erasure from {spans(txids)}" if txids else "the erasure by key"
+    subject = f"the erasure from {spans(txids)}" if txids else "the erasure from a sink"
     return [
         f"{subject} is delivered, but erased customers still have rows in {sinks}"
         if sinks
@@ -151,10 +151,10 @@ def _delivery(conn: Connection, row: DestinationRow, replayed: Sequence[tuple[in
             yield Pending(f"{row.destination} is detached and still has the rows. Run `{attach}`", needs_operator=True)
         return
     gaps = list(filter(_may_hold_rows, destination_gaps.read(conn, row)))
-    by_key = [step for txid, step in replayed if txid == NO_TRANSACTION]
-    if any(_misses_key(conn, row, gap, step) for gap in gaps for step in by_key):
+    from_sinks = [step for txid, step in replayed if txid == NO_TRANSACTION]
+    if any(_misses_step(conn, row, gap, step) for gap in gaps for step in from_sinks):
         remedy = command_for("attach", row.pipeline, row.destination, "--anew")
-        yield Pending(f"{row.destination} missed an erasure by key. Run `{remedy}`", needs_operator=True)
+        yield Pending(f"{row.destination} missed an erasure from its sink. Run `{remedy}`", needs_operator=True)
     elif missed := {
         txid for gap in gaps for txid, step in replayed if txid in gap.txids and step <= (gap.last_step or 0)
     }:
@@ -164,7 +164,7 @@ def _delivery(conn: Connection, row: DestinationRow, replayed: Sequence[tuple[in
         yield Pending(f"{row.destination} missed the replay of {spans(missed)}. Run `{remedy}`", needs_operator=True)
 
 
-def _misses_key(conn: Connection, row: DestinationRow, gap: Gap, number: int) -> bool:
+def _misses_step(conn: Connection, row: DestinationRow, gap: Gap, number: int) -> bool:
     if not (gap.first_step or 0) <= number <= (gap.last_step or 0):
         return False
     step = steps.step_of(conn, row.pipeline, number)
