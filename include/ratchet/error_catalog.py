@@ -334,11 +334,13 @@ EXPLAINED = (
         errors.ReplayLoss,
         "A replay or release would lose or rescale values that an earlier format read.",
         "The current format rejects records that it loaded before, no longer finds a field that had a value, or reads "
-        "a decimal without a schema at another scale, or the earlier format is unknown and cannot be compared.",
+        "a decimal without a schema at another scale, or the earlier format is unknown and cannot be compared. A "
+        "replay also stops if it would clear stored values of a column that was removed from an `Append`.",
         "the replay or release is given up; the previous result and the dead letters remain",
         (
             "If a field was renamed, list its earlier names, as in `cost int from cost or price`, and try again.",
             "If older records lack a new field, declare it without `not null`.",
+            "To keep the values of a removed column, declare it again.",
             "If the old rows are right, dismiss the replay with `ratchet replay NAME --from TXID --cancel`.",
             "Otherwise preview the change with `--accept-loss --dry-run`, and then repeat it with `--accept-loss`.",
         ),

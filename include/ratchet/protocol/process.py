@@ -10,7 +10,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, Vote, counted
 from ratchet.logs import get_logger
-from ratchet.protocol import renamed_fields
+from ratchet.protocol import removed_columns, renamed_fields
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.votes import Cast, cast_vote, vote_no
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -80,7 +80,12 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
 def _run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable[[], Vote]) -> Vote:
     """Run the job. A loss comes without advice to replay again if that has become impossible meanwhile."""
     try:
-        return run()
+        vote = run()
+        # The job's own check comes first, because it recognizes a renamed field.
+        if work.baseline and work.releases is None:
+            with ledger.snapshot() as conn:
+                removed_columns.check(conn, spec, work.token.txid)
+        return vote
     except ReplayLoss:
         try:
             with ledger.snapshot() as conn:

@@ -194,7 +194,7 @@ def test_removed_column_is_not_cleared(open_box, amount):
     with pytest.raises(NotRevisable, match="transaction 1 would clear the removed column orders.amount"):
         box.erase_records(customer=ALICE)
     assert box.dump() == before
-    box.deploy(spec_of()) if amount else box.replay(1)
+    box.deploy(spec_of()) if amount else box.replay(1, accept_loss=True)
     box.erase_records(customer=ALICE)
     box.commit()
     assert box.query('select id, amount from ratchet_delta."public.orders"') == [{"id": 2, "amount": amount}]

@@ -354,5 +354,5 @@ def test_a_dry_run_counts_the_values_of_removed_columns(loaded):
     box = loaded(shop(Json("id int, v int"), "id int, v int"), [{"id": 1, "v": 5}, {"id": 2}])
     box.deploy(shop(Json("id int")))
     with Ledger(box.url) as ledger:
-        (result,) = differences(ledger, box.spec, lambda *_: None, 1, 1)
+        (result,) = differences(ledger, box.spec, lambda *_: None, 1, 1, accept_loss=True)
     assert "1 would lose the value of the removed column v" in str(result.sinks[0])

@@ -177,7 +177,7 @@ def _check_columns(pipeline: str, cleared: Mapping[str, Sequence[int]]) -> None:
         raise NotRevisable(
             f"{pipeline}: nothing was erased, because the replay of {spans(txids)} would clear the removed column "
             f"{', '.join(cleared)} in other rows. Declare it again, or give up its values with `ratchet replay "
-            f"{pipeline} --from {txids.first} --to {txids.last} --reason …`, and repeat the command."
+            f"{pipeline} --from {txids.first} --to {txids.last} --accept-loss --reason …`, and repeat the command."
         )
 
 

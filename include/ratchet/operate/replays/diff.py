@@ -24,7 +24,7 @@ from ratchet.ledger.transactions import newest_revision, read_line
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.operate.replays import replay
 from ratchet.operate.replays.candidates import Candidates
-from ratchet.protocol import row_limits, sink_gaps
+from ratchet.protocol import removed_columns, row_limits, sink_gaps
 from ratchet.protocol.failures import first_line
 from ratchet.protocol.revisions.applied import newest_applied, newest_whole, voted_of
 from ratchet.protocol.revisions.eligibility import Eligibility
@@ -146,6 +146,8 @@ def _compare_transaction(
                 comparison.copy(conn, temporary[sink.name], sink, txid, parts)
 
         reprocess(work, take)
+        if not accept_loss:
+            removed_columns.check(conn, spec, txid)
         compared = [
             replace(
                 comparison.compare(conn, spec, sink, temporary[sink.name], txid),

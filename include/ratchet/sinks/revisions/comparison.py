@@ -191,7 +191,9 @@ def appended_versions(
     return with_c_collation(sink, before), with_c_collation(sink, after)
 
 
-def cleared_values(conn: Connection, pipeline: str, sink: Sink, committed: Voted | None) -> dict[str, int]:
+def cleared_values(
+    conn: Connection, pipeline: str, sink: Sink, committed: Voted | None, *conditions: sa.ColumnElement[bool]
+) -> dict[str, int]:
     """Count a transaction's values in removed columns, which a replay does not write again."""
     if committed is None or not isinstance(sink, Kept):
         return {}
@@ -200,7 +202,7 @@ def cleared_values(conn: Connection, pipeline: str, sink: Sink, committed: Voted
     if not (names := sorted(removed & catalog.columns_of(conn, [relation])[relation].keys())):
         return {}
     query = sink.rows_of(pipeline, committed.txid).with_only_columns(*(func.count(sa.column(name)) for name in names))
-    return {name: count for name, count in zip(names, conn.execute(query).one(), strict=True) if count}
+    return {name: count for name, count in zip(names, conn.execute(query.where(*conditions)).one(), strict=True) if count}
 
 
 def _check_repeated(conn: Connection, sink: Sink, candidate: Table) -> None:
