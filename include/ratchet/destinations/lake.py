@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 from pydantic import StrictBool
 
@@ -24,6 +24,8 @@ class Lake(Destination, ABC, frozen=True):
     upkeep: StrictBool = False
     """Whether Airflow runs [`ratchet optimize`](../guides/destinations.md#maintain-lake-tables) on the table every
     hour, which removes its old versions."""
+    AFTER_UPKEEP: ClassVar[str]
+    """The step that removes the traces of erased rows which upkeep leaves."""
 
 
 @dataclass(frozen=True)
@@ -60,6 +62,10 @@ class LakeClient(Outside, ABC):
     @abstractmethod
     def upkeep_backlog(self, before: datetime) -> str | None:
         """Describe the files or snapshots from before a time that await upkeep, or return None if there are few."""
+
+    @abstractmethod
+    def has_old_versions(self, before: datetime) -> bool:
+        """Return whether the table may still keep rows that were deleted before a time."""
 
     def property_warnings(self) -> list[tuple[str, str]]:
         """Return the problem and remedy of each table property that the owner should change."""

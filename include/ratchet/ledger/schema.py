@@ -784,6 +784,7 @@ record_erasures = Table(
         "remaining", JSONB(none_as_null=True), comment="{sink: [reference]} of rows that the erasure has not reached"
     ),
     Column("masked", JSONB(none_as_null=True), comment="[table, revision, fingerprint difference] of hidden rows"),
+    Column("old_files", ARRAY(Text), comment="the lake tables whose old files may still hold the rows"),
     Index("record_erasures_pending", "pipeline", postgresql_where="completed_at is null"),
     comment="the positions of erased kept records; never pruned",
 )

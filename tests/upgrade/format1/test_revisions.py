@@ -60,6 +60,7 @@ FROZEN = {
     "0028_pending_upgrades.py": "78360dbe24cd152aa8fa7d8bfaed0db66dbb52e75fb282bfe663ce8e13c68686",
     "0029_field_history.py": "03b564b53cdd6b92a3ca2ecbdbf9d8f2a3cadcab13e94e088338802d6a378ef1",
     "0030_change_tables.py": "eb3cf314a5308c00c3c54a05898b0a476b9d510f3d3b9e8470dab3aa844922b2",
+    "0032_old_lake_files.py": "1bd112eda296ce072a2128364999274b417bac4b4ee0aa34d6bebe486c1a8f8e",
 }
 EXTRA_REVISION = f"""
 from alembic import op

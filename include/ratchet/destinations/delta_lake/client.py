@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from functools import cached_property, partial
 from threading import Lock
 from typing import Literal, TypeVar
@@ -165,6 +165,11 @@ class DeltaLakeClient(LakeClient):
             # One file of each group may be the result of the last compaction.
             count = sum(each for each in older if each > 1)
             return f"{count:,} small files" if count >= MANY_FILES else None
+
+    def has_old_versions(self, before: datetime) -> bool:
+        with self._translating_errors():
+            hours = max(0, (datetime.now(UTC) - before) // timedelta(hours=1))
+            return bool(vacuum.unreferenced_files(self._existing_table(), hours))
 
     def property_warnings(self) -> list[tuple[str, str]]:
         with self._translating_errors():

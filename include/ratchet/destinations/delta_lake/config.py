@@ -16,6 +16,7 @@ class DeltaLakeConfig(StoredDestination, Lake, ABC, frozen=True):
     """The settings of `DeltaLake`, without any dependency on its client."""
 
     can_revise: ClassVar[bool] = True
+    AFTER_UPKEEP: ClassVar[str] = "Single values can stay in the statistics of the table's log until that expires"
     ratchet_extra: ClassVar[str | None] = "delta"
     kind: Literal["delta_lake"] = "delta_lake"
     store: str | None = None

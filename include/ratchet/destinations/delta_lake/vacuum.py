@@ -18,13 +18,17 @@ MARGIN = timedelta(days=1)
 
 
 def obsolete_files(table: DeltaTable, pending: timedelta) -> list[str]:
-    """Return the removed and orphaned files that are older than the retention and than every pending attempt.
+    """Return the removed and orphaned files that are older than the retention and than every pending attempt."""
+    retention = max(MINIMUM, pending + MARGIN, duration(table.metadata().configuration, FILE_RETENTION) or MINIMUM)
+    return unreferenced_files(table, ceil(retention / timedelta(hours=1)))
+
+
+def unreferenced_files(table: DeltaTable, hours: int) -> list[str]:
+    """Return the stored files that were removed or orphaned at least this long ago.
 
     A full VACUUM would also delete unrelated files, and all data of a table in a subdirectory.
     """
     metadata = table.metadata()
-    retention = max(MINIMUM, pending + MARGIN, duration(metadata.configuration, FILE_RETENTION) or MINIMUM)
-    hours = ceil(retention / timedelta(hours=1))
     candidates = table.vacuum(hours, dry_run=True, enforce_retention_duration=False, full=True)
     # Writers spell the same directory in different ways, so a live file is recognized by its name alone.
     live = {PurePosixPath(unquote(path)).name for path in all_files(table)["path"].to_pylist()}

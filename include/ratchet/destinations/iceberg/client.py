@@ -181,6 +181,10 @@ class IcebergClient(LakeClient):
             count = len(expiry.expirable(table.metadata, before))
             return f"{count:,} obsolete snapshots" if count >= MANY_SNAPSHOTS else None
 
+    def has_old_versions(self, before: datetime) -> bool:
+        with self._translating_errors():
+            return expiry.has_old_snapshots(self._existing_table().metadata, before)
+
     def _table_for_upkeep(self) -> Table:
         table = self._existing_table()
         if table.properties.get("gc.enabled", "true").lower() != "true":

@@ -73,6 +73,7 @@ class IcebergConfig(Lake, ABC, frozen=True):
     """The settings of `Iceberg`, without any dependency on its client."""
 
     can_revise: ClassVar[bool] = True
+    AFTER_UPKEEP: ClassVar[str] = "Then run remove_orphan_files, which deletes the files of expired snapshots"
     ratchet_extra: ClassVar[str | None] = "iceberg"
     kind: Literal["iceberg"] = "iceberg"
     catalog: str

@@ -11,7 +11,7 @@ from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.table import Table, TableProperties
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.refs import MAIN_BRANCH, SnapshotRef, SnapshotRefType
-from pyiceberg.table.snapshots import Snapshot
+from pyiceberg.table.snapshots import Operation, Snapshot
 from pyiceberg.table.update import AssertRefSnapshotId, AssertTableUUID, RemoveSnapshotsUpdate
 
 from ratchet.destinations.iceberg.history import updates
@@ -51,6 +51,18 @@ def expirable(metadata: TableMetadata, at: datetime) -> list[Snapshot]:
         if each.snapshot_id not in kept
         and now - each.timestamp_ms >= (min_age if each.snapshot_id in surplus else max(min_age, MAX_AGE_MS))
     ]
+
+
+def has_old_snapshots(metadata: TableMetadata, before: datetime) -> bool:
+    """Return whether a snapshot, on any branch or tag, may have rows that were deleted before a time."""
+    limit, current = before.timestamp() * 1000, set[int]()
+    # The snapshots from the last delivery or earlier deletion on lack the rows, however old they are.
+    for each in _ancestors({each.snapshot_id: each for each in metadata.snapshots}, metadata.current_snapshot_id):
+        current.add(each.snapshot_id)
+        deletes = each.summary is not None and each.summary.operation in (Operation.DELETE, Operation.OVERWRITE)
+        if mark_in(each) or (deletes and each.timestamp_ms <= limit):
+            break
+    return any(each.timestamp_ms <= limit for each in metadata.snapshots if each.snapshot_id not in current)
 
 
 def expire(table: Table, snapshots: Sequence[Snapshot]) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 
 from sqlalchemy import ColumnElement, Connection, Executable, exists, func, or_, select
 
@@ -57,6 +58,12 @@ def record_remaining(conn: Connection, pipeline: str, rows: References, who: str
     """Record rows that an erasure has left. No maintenance can remove them, so the entry awaits none."""
     finished = {"replay_step": 0, "completed_at": func.clock_timestamp()}
     _record_without_transaction(conn, pipeline, who=who, reason=reason, remaining=rows, **finished)
+
+
+def record_old_files(conn: Connection, pipeline: str, lakes: Sequence[str], who: str, reason: str) -> None:
+    """Record that the operator has deleted rows from these lake tables, whose old files still hold them."""
+    finished = {"replay_step": 0, "completed_at": func.clock_timestamp()}
+    _record_without_transaction(conn, pipeline, who=who, reason=reason, old_files=list(lakes), **finished)
 
 
 def _record_without_transaction(conn: Connection, pipeline: str, **values: object) -> None:
@@ -142,7 +149,7 @@ def offsets_in(conn: Connection, pipeline: str, source: int, partition: int, wan
 
 def with_pending(conn: Connection, names: Sequence[str]) -> set[str]:
     """Select the pipelines that have an incomplete erasure."""
-    is_incomplete = or_(_IS_PENDING, _c.remaining.is_not(None))
+    is_incomplete = or_(_IS_PENDING, _c.remaining.is_not(None), func.cardinality(_c.old_files) > 0)
     return set(conn.scalars(select(_c.pipeline).where(_c.pipeline.in_(names), is_incomplete).distinct()))
 
 
@@ -182,9 +189,28 @@ def abandon(conn: Connection, pipeline: str, txid: int) -> None:
     conn.execute(statement.values(completed_at=func.clock_timestamp()))
 
 
-def mark_complete(conn: Connection, pipeline: str, cleared_step: int) -> None:
-    statement = table.update().where(_c.pipeline == pipeline, _IS_PENDING)
-    conn.execute(statement.values(completed_at=func.clock_timestamp(), cleared_step=cleared_step))
+def mark_complete(conn: Connection, pipeline: str, cleared_step: int, lakes: Sequence[str]) -> None:
+    """Complete all pending entries. The last one stands for them while the old files of `lakes` remain."""
+    pending = _c.pipeline == pipeline, _IS_PENDING
+    if lakes:
+        last = conn.scalar(select(func.max(_c.id)).where(*pending))
+        conn.execute(table.update().where(*pending, _c.id == last).values(old_files=list(lakes)))
+    conn.execute(table.update().where(*pending).values(completed_at=func.clock_timestamp(), cleared_step=cleared_step))
+
+
+def old_files(conn: Connection, pipeline: str) -> dict[str, list[datetime]]:
+    """Return, by lake table, the ascending times at which it had received the erasures whose old files remain."""
+    result: dict[str, list[datetime]] = {}
+    query = select(func.unnest(_c.old_files), _c.completed_at).where(_c.pipeline == pipeline, ~_IS_PENDING)
+    for address, at in conn.execute(query.where(_c.old_files.is_not(None)).order_by(_c.completed_at)):
+        result.setdefault(address, []).append(at)
+    return result
+
+
+def forget_old_files(conn: Connection, pipeline: str, address: str, until: datetime) -> None:
+    """Record that a lake table has no old files of the erasures that it had received by a time. Needs no lock."""
+    statement = table.update().where(_c.pipeline == pipeline, _c.old_files.contains([address]))
+    conn.execute(statement.where(_c.completed_at <= until).values(old_files=func.array_remove(_c.old_files, address)))
 
 
 def cleared_step(conn: Connection, pipeline: str) -> int:

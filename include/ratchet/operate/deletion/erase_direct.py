@@ -11,8 +11,10 @@ from dataclasses import replace
 
 from sqlalchemy import Connection
 
+from ratchet.destinations.lake import Lake
 from ratchet.errors import IllegalMove, SettingsError
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.transactions import lock_rows, read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.deletion.erase import Erased, check_published, record
@@ -76,6 +78,8 @@ def record_deletion(
                 "deletion and this command."
             )
         result = record(conn, spec, line, sink, key, {txid: s for txid, s in deleted.items() if s[0]}, reason, who)
+        if isinstance(lake := sink.destinations[0], Lake):
+            record_erasures.record_old_files(conn, spec.name, [lake.address], who, reason)
     return replace(result, dry_run=dry_run, recorded="unchecked" if stored is None else "checked")
 
 

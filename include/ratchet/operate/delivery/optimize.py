@@ -8,9 +8,10 @@ from datetime import timedelta
 from sqlalchemy import func, select
 
 from ratchet.destinations.lake import Lake, LakeClient, UpkeepCounts, with_upkeep
-from ratchet.errors import IllegalMove, RatchetError
+from ratchet.errors import DestinationRefused, IllegalMove, RatchetError
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.records import record_erasures
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
@@ -19,6 +20,9 @@ from ratchet.operate.delivery.destinations import known_destination
 from ratchet.protocol import cleanup_errors
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker, printable
 from ratchet.spec.pipeline import Pipeline
+
+_CLOCK_SKEW = timedelta(minutes=5)
+"""The clocks of a table's writers may be this far ahead of the ledger's."""
 
 
 @dataclass(frozen=True)
@@ -84,7 +88,15 @@ def optimize_table(
         pending = _pending_age(ledger, row)
         with open_destination(spec, opens, row) as (_, _, client):
             assert isinstance(client, LakeClient), "the address is that of a lake"
-            counts = client.optimize(pending, dry_run=dry_run)
+            try:
+                counts = client.optimize(pending, dry_run=dry_run)
+            except DestinationRefused:
+                # Another engine maintains a table that upkeep does not support.
+                if not dry_run:
+                    _finish_erasures(ledger, row, client)
+                raise
+            if not dry_run:
+                _finish_erasures(ledger, row, client)
     except RatchetError as error:
         if not dry_run and any(lake.address == address for lake in with_upkeep(spec)):
             cleanup_errors.store(ledger, row, f"{error.code}: `ratchet optimize` failed: {printable(error)}")
@@ -112,6 +124,17 @@ def describe(table: OptimizedTable, *, dry_run: bool = False) -> str:
         if count
     ]
     return f"{table.destination}: {', '.join(parts) or 'nothing to do'}"
+
+
+def _finish_erasures(ledger: Ledger, row: DestinationRow, client: LakeClient) -> None:
+    """Stop listing the erasures whose rows the table's old versions no longer hold."""
+    with ledger.snapshot() as conn:
+        times = record_erasures.old_files(conn, row.pipeline).get(row.destination, [])
+    for delivered_at in times:
+        if client.has_old_versions(delivered_at + _CLOCK_SKEW):
+            return
+        with ledger.begin() as conn:
+            record_erasures.forget_old_files(conn, row.pipeline, row.destination, delivered_at)
 
 
 def _pending_age(ledger: Ledger, row: DestinationRow) -> timedelta:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from datetime import UTC
 
 from sqlalchemy import Connection
 
 from ratchet.destinations import row_ids
+from ratchet.destinations.lake import OPTIMIZE_DAG, Lake
 from ratchet.ledger import destination_gaps, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.gaps import Gap, GapCause
@@ -25,7 +27,7 @@ from ratchet.sinks.revisions import exchanged
 from ratchet.sinks.schema import validation
 from ratchet.sinks.totals import key_log
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-from ratchet.spec.quoting import command_for
+from ratchet.spec.quoting import command_for, shell_word
 from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
 
@@ -46,7 +48,7 @@ def pending(conn: Connection, pipeline: str, spec: Pipeline | None = None) -> li
     if entries := record_erasures.incomplete(conn, pipeline):
         reasons = [*_replays(conn, pipeline, entries), *_deliveries(conn, pipeline, spec, entries)]
         reasons = reasons or [Pending("the maintenance DAG has yet to clear the key logs")]
-    return [*reasons, *_remaining(conn, pipeline, spec)]
+    return [*reasons, *_remaining(conn, pipeline, spec), *_old_files(conn, pipeline, spec)]
 
 
 def complete(ledger: Ledger, spec: Pipeline) -> list[str]:
@@ -72,15 +74,16 @@ def complete(ledger: Ledger, spec: Pipeline) -> list[str]:
             by_key = erasures.sums_by_txid(conn, name, totals.parent.table, 1, line.head)
             key_log.forget_deleted(conn, totals, [*txids, *by_key])
         steps.clear_refusals(conn, name)
-        record_erasures.mark_complete(conn, name, line.step)
+        lakes = _changed_lakes(conn, spec, entries)
+        record_erasures.mark_complete(conn, name, line.step, lakes)
         remaining_rows.recheck(conn, spec)
         sinks = ", ".join(remaining_rows.stored(conn, name))
     subject = f"the erasure from {spans(txids)}" if txids else "the erasure from a sink"
-    return [
-        f"{subject} is delivered, but erased customers still have rows in {sinks}"
-        if sinks
-        else f"{subject} is complete"
-    ]
+    if sinks:
+        return [f"{subject} is delivered, but erased customers still have rows in {sinks}"]
+    if lakes:
+        return [f"{subject} is delivered, but old files of {', '.join(lakes)} still hold the rows"]
+    return [f"{subject} is complete"]
 
 
 def kept_records_name(spec: Pipeline | None) -> str:
@@ -93,6 +96,36 @@ def in_progress(conn: Connection, pipeline: str, txids: Sequence[int]) -> Txids:
     """Select the transactions whose replay is queued or running."""
     running = (row.txid for row in replays.running(conn, pipeline, txids) if row.releases is None)
     return Txids.of((*running, *replays.queued(conn, pipeline, txids)))
+
+
+def _changed_lakes(conn: Connection, spec: Pipeline, entries: Sequence[Entry]) -> list[str]:
+    """Return the lake tables from which these erasures may have deleted rows."""
+    sinks, everywhere = set[str](), False
+    for entry in entries:
+        step = steps.step_of(conn, spec.name, entry.step or 0) if entry.txid == NO_TRANSACTION else None
+        sinks.update(step and step.erased_from or ())
+        everywhere |= step is None
+    written = {row.destination for row in steps.destinations_of(conn, spec.name) if row.started}
+    destinations = (each for sink in spec.sinks if everywhere or sink.name in sinks for each in sink.destinations)
+    return [each.address for each in destinations if isinstance(each, Lake) and each.address in written]
+
+
+def _old_files(conn: Connection, pipeline: str, spec: Pipeline | None) -> Iterator[Pending]:
+    declared = {each.address: each for sink in (spec.sinks if spec else ()) for each in sink.destinations}
+    for address, times in record_erasures.old_files(conn, pipeline).items():
+        lake, row = declared.get(address), steps.destination(conn, pipeline, address)
+        if row is None or (spec and not isinstance(lake, Lake)):
+            continue
+        days = " to ".join(dict.fromkeys(f"{each.astimezone(UTC):%Y-%m-%d}" for each in (times[0], times[-1])))
+        action = f"`ratchet optimize {pipeline} {shell_word(address)}`"
+        action = f"run {action}" if row.is_attached else f"attach it and run {action}"
+        if isinstance(lake, Lake) and lake.upkeep and row.is_attached:
+            action = f"the DAG {OPTIMIZE_DAG} removes them, or {action}"
+        yield Pending(
+            f"old versions of {address} still hold the rows that were erased ({days}). Once the table's retention "
+            f"has passed, by default after seven days, {action}"
+            + (f". {lake.AFTER_UPKEEP}" if isinstance(lake, Lake) else "")
+        )
 
 
 def _remaining(conn: Connection, pipeline: str, spec: Pipeline | None) -> Iterator[Pending]:
