@@ -7,6 +7,7 @@ import pytest
 from ratchet.errors import DestinationRefused
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.deletion.erase import erase
+from ratchet.operate.delivery.destinations import detach
 from tests.ledger.destinations.test_skip_row import refusal_of, skip_refused
 
 from .sent import sending, spec_of
@@ -24,6 +25,7 @@ def test_a_row_of_two_megabytes_is_identified_and_skipped(ledger_url, kafka_prop
         pipeline.run("b")
         delivered = [record.place for record in pipeline.records()]
         assert sorted([*delivered, (1, 1, 3, 0)]) == [row[:4] for row in pipeline.rows()]
+        detach(ledger, pipeline.spec.name, pipeline.spec.sinks[0].destinations[0].address, "why", "me")
         copies = erase(ledger, pipeline.spec, "rows_of_line", {"a": "1"}, "why", "me").copies
         (copy,) = (each for each in copies if each.kind == "destination")
         assert copy.command is None and "retention.ms" in copy.removal

@@ -58,8 +58,7 @@ def check_complete(oracle: Oracle, name: str) -> None:
     store, sink = oracle.stores[name], oracle.sink_of(name)
     if oracle.db.links[name].gaps or oracle.backlog(name) or store.unaudited:
         return
-    # Erasure and expiry do not reach a copy.
-    rows = Counter(
-        row for row in store.rows if row.txid is not None and (sink.kind == DIRECT or row not in sink.removed)
-    )
+    # Expiry does not reach a copy, and an erasure only reaches a revisable one.
+    stays = sink.removed - sink.erased if oracle.db.links[name].revisable else sink.removed
+    rows = Counter(row for row in store.rows if row.txid is not None and (sink.kind == DIRECT or row not in stays))
     assert rows == Counter(sink.rows()), f"{name} has no gap, but differs from its sink in {set(rows) ^ {*sink.rows()}}"

@@ -232,7 +232,9 @@ class KeepingOperator(Operator):
     def _pending(self) -> list[erasures.Pending]:
         """List the replays and deliveries that erasures await. The package `corrections` checks the remaining rows."""
         with self.ledger.snapshot() as conn:
-            return [each for each in erasures.pending(conn, NAME, self.spec) if "erased customer" not in each.message]
+            pending = erasures.pending(conn, NAME, self.spec)
+        # No sequence lasts until a lake's old versions expire.
+        return [each for each in pending if not any(map(each.message.count, ("erased customer", "old versions of")))]
 
     # Comparison
 

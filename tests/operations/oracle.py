@@ -62,6 +62,7 @@ class Sink:
     inputs: list[Row] = field(default_factory=list)
     removed: set[Row] = field(default_factory=set)
     """Erased and expired rows."""
+    erased: set[Row] = field(default_factory=set)
     deleted: set[Row] = field(default_factory=set)
     """Rows that stay hidden, although an erasure removes the rows that superseded them."""
     parent: str | None = None
@@ -102,7 +103,7 @@ class Change:
     changed: set[object] | None = None
     """The keys whose rows differ, for a revision that need not send the others."""
     kind: str = "load"
-    """Or "replay" or "release"."""
+    """Or "replay", "release" or "erasure"."""
 
 
 @dataclass
@@ -565,6 +566,7 @@ class Oracle:
             return
         assert not store.diverged, f"{name} received a delivery although it has commits of another ledger"
         due = [changes[link.sink] for changes in self.db.log[store.step : step] if link.sink in changes]
+        due = self._after_erasures(link, due)
         whole = {c.txid for c in due if c.changed is None or link.missed(c.txid)}
         due += [
             self._resent(link, c.txid) for c in due if c.keys is not None and c.kind != "load" and link.missed(c.txid)
@@ -587,6 +589,18 @@ class Oracle:
         self._fill(link, step)
         link.step, store.step = step, max(step, store.step)
         self.set_attached(name, link.attached)
+
+    def _after_erasures(self, link: Link, due: list[Change]) -> list[Change]:
+        """An erasure sends a transaction's remaining rows in place of its commits, if the destination is revisable."""
+        if not link.revisable:
+            return [change for change in due if change.kind != "erasure"]
+        changes = (each[link.sink] for each in self.db.log if link.sink in each)
+        erased, rows = {change.txid for change in changes if change.kind == "erasure"}, self.db.sinks[link.sink].rows()
+        return [
+            replace(change, rows=[row for row in rows if row.txid == change.txid]) if change.txid in erased else change
+            for change in due
+            if change.kind == "erasure" or change.txid not in erased
+        ]
 
     def _resent(self, link: Link, txid: int) -> Change:
         """Return the further keys that a destination needs with a revision of a transaction that it has missed."""
@@ -662,6 +676,11 @@ class Oracle:
         else:
             rows = set(filter(matches, self.db.sinks[sink].rows()))
             self.db.sinks[sink].removed |= rows
+            is_copied = any(link.sink == sink and link.revisable for link in self.db.links.values())
+            if erases and is_copied and self.db.sinks[sink].kind != DIRECT:
+                self.db.sinks[sink].erased |= rows
+                txids = sorted({row.txid for row in rows})
+                self.db.log += [{sink: Change(txid, True, [], None, kind="erasure")} for txid in txids]
         self.db.erased |= {row.txid for row in rows if erases}
         return len(rows)
 

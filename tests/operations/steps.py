@@ -513,7 +513,9 @@ class Operator(Deployment):
     def _erase(self, sink: str, key: dict[str, str], matches: Callable[[Row], bool]) -> bool:
         model = self.db.sinks.get(sink)
         is_forgotten = model and not model.declared and max(model.txids) <= self.progress.pruned
-        may_refuse = self.awaited() or is_forgotten or self.db.kept.outdated
+        links = [link for link in self.db.links.values() if link.sink == sink and link.attached]
+        keeps_rows = any(not (link.revisable and model.declared) for link in links)
+        may_refuse = any(map(self.is_direct, self.awaited())) or keeps_rows or is_forgotten or self.db.kept.outdated
         result = self._command(erase.erase, self.spec, sink, key, *AUDIT, may_refuse=may_refuse)
         assert sum(result.rows.values()) == self.oracle.remove(sink, matches), "erase reports a wrong number of rows"
         return bool(result.rows)

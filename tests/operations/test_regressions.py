@@ -2,7 +2,7 @@
 
 import pytest
 
-from ratchet.errors import SettingsError
+from ratchet.errors import IllegalMove, SettingsError
 
 from .machine import APPLIED, perform
 from .servers import Servers
@@ -108,6 +108,23 @@ def test_erasure_in_a_removed_and_pruned_sink_names_a_remedy(postgres, tmp_path)
             operator.erase("sink_0", customer)
         perform(operator, "redeclare_sink", "sink_0")
         assert perform(operator, "erase", "sink_0", customer) == APPLIED
+        operator.check_verify()
+
+
+@pytest.mark.all
+def test_erasure_reaches_revisable_destinations_and_stops_at_others(postgres, tmp_path):
+    with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
+        perform(operator, "deploy", [("Append", "Custom, not revisable")])
+        commit = "commit_records", (2, 2, 2)
+        for step in (("add_destination", "sink_0", "Custom"), commit, ("detach", "store_01"), commit):
+            assert perform(operator, *step) == APPLIED, step
+        customer = operator.db.sinks["sink_0"].rows()[-1].customer
+        with pytest.raises(IllegalMove, match="is not revisable.*`ratchet detach "):
+            operator.erase("sink_0", customer)
+        erasure = ("detach", "store_00"), ("erase", "sink_0", customer), ("attach", "store_00"), ("attach", "store_01")
+        for step in (*erasure, commit):
+            assert perform(operator, *step) == APPLIED, step
+        assert sorted(operator.stores["store_01"].rows()) == sorted(operator.db.sinks["sink_0"].rows())
         operator.check_verify()
 
 

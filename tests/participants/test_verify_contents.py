@@ -259,7 +259,9 @@ def test_columns_outside_the_votes_are_compared(store, deploy):
 
 @pytest.mark.slow
 @stores("table", "csv", quick=["table"])
-def test_an_erasure_excuses_only_its_own_rows(store, deploy):
+def test_an_erasure_excuses_only_its_own_rows(store, deploy, monkeypatch):
+    # A stored ledger can have erasures that were never queued for delivery.
+    monkeypatch.setattr("ratchet.operate.deletion.row_delivery.queue_deletion", lambda *_: None)
     box = deploy(appended(store))
     box.commit(orders(1, 2, 3, 4))
     for row in ("1", "2"):

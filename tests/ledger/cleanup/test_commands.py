@@ -41,7 +41,7 @@ def test_erase_needs_a_reason_and_confirmation(ledger, log, ratchet):
     asked = ("erase", "line", "rows", "a=3")
     assert ratchet(*asked, "--yes")[0] == 2
     status, _, err = ratchet(*asked, "--reason", "a letter")
-    assert status == 1 and "Delete the rows of rows with these values in a?" in err
+    assert status == 1 and "Delete the rows of rows and the dead letters with these values in a?" in err
     status, out, _ = ratchet(*asked, "--reason", "a letter", "--dry-run")
     assert status == 0 and "would be erased" in out and "nothing was changed" in out and len(appended(ledger)) == 20
     status, out, _ = ratchet(*asked, "--reason", "a letter", "--yes", "--json")
@@ -59,6 +59,7 @@ def test_erase_needs_a_reason_and_confirmation(ledger, log, ratchet):
         "head": 1,
         "beyond": 0,
         "recorded": None,
+        "dead_letters": {},
         "cascaded": {},
         "topics": {},
         **{name: [] for name in ("replays", "stale", "pending", "warnings", "problems")},

@@ -237,8 +237,9 @@ def test_verify_accepts_only_audited_skips(stuck, elsewhere):
     skip_refused(stuck)
     deliver_pending(stuck, SENT, elsewhere.opens)
     erase(stuck, SENT, "rows", {"_offset": "13"}, "why", "me")
+    deliver_pending(stuck, SENT, elsewhere.opens)
     ((subject, result),) = counted(stuck, SENT, elsewhere.opens).items()
-    assert subject.endswith("2; it still has 1 erased row") and result == (40, []) and faults(stuck) == []
+    assert subject.endswith("transactions 1 to 2") and result == (40, []) and faults(stuck) == []
     with stuck.begin() as conn:
         conn.execute(text("""update ratchet.destinations set skips = jsonb_set(skips, '{0,row}', '"2-a-b"')"""))
     assert faults(stuck) == ["row 2-a-b is skipped, but transaction 2 has no audit entry for it"]

@@ -60,7 +60,7 @@ def test_rows_of_expired_records(open_box):
 def test_unreplayable_transaction_stays_incomplete(open_box):
     box = open_box(spec_of(ORDERS, TOTALS))
     box.commit([order(1, ALICE), order(2, BOB), order(3, ALICE, "many")])
-    box.erase("orders", customer=ALICE)
+    box.erase("orders", _partition=0, _offset=0)
     problems = box.erase_records(customer=ALICE).problems
     repeated = box.erase_records(customer=ALICE)
     assert repeated.remaining == {"totals": 1} and repeated.problems and len(repeated.pending) == 2

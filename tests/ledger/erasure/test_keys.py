@@ -127,7 +127,8 @@ def test_lakes_and_direct_sinks(open_box, tmp_path):
     box.maintain()
     box.replay(2)
     assert ids_in(keyed) == [2, 3, 4] and ids_in(direct) == ids_in(files) == [1, 2, 3, 4]
-    assert not box.pending() and not faults(box)
+    (pending,) = box.pending()
+    assert pending.message.startswith(f"old versions of {keyed.address}") and not faults(box)
 
 
 def test_ordered_deletion_marker_stays(open_box):

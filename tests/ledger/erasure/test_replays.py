@@ -125,7 +125,9 @@ def test_lake(open_box, tmp_path, option):
     box.commit([order(5, ALICE)])
     assert lake.address in {copy.location for copy in box.erase_records(customer=ALICE).copies}
     box.commit()
-    assert ids_in(lake) == [2] and not box.pending() and not box.tables_with(ALICE) and box.verify() == []
+    assert ids_in(lake) == [2] and not box.tables_with(ALICE) and box.verify() == []
+    (pending,) = box.pending()
+    assert pending.message.startswith(f"old versions of {lake.address}")
 
 
 @slow
@@ -267,8 +269,8 @@ def test_interruption_at_every_write(box):
 def test_sink_erasure_keeps_its_ban(box):
     assert "the kept records" in {copy.location for copy in box.erase("orders", customer=ALICE).copies}
     result = box.erase_records(customer=ALICE)
-    assert result.problems and not result.replays and result.remaining == {"dead_letters": 1}
-    assert box.tables_with(ALICE) == {"ratchet_delta.dead_letters"} and box.verify() == []
+    assert result.problems and not result.replays and not result.remaining
+    assert not box.tables_with(ALICE) and box.verify() == []
     with pytest.raises(NotRevisable, match="erased"):
         box.replay(1)
 

@@ -269,7 +269,9 @@ def test_an_added_column_can_be_unrelated_to_a_removed_one(loaded, stored, added
     records = [{"id": 1, "v": 5}, {"id": 2, "v": 6, "w": 7 if added == "w int" else "7"}]
     box = loaded(shop(Json("id int, v int"), f"id int{stored}", transform=transform), records)
     box.deploy(shop(Json(f"id int, {added}"), f"id int, {added}", transform=transform))
-    box.replay(1)
+    if stored:
+        refusal(box, "the removed column t.v has a value")
+    box.replay(1, accept_loss=bool(stored))
     assert column(box, "w") == [None, records[1]["w"]]
 
 

@@ -218,8 +218,6 @@ class Operator(Deployment):
         """Erase a key of a keyed sink, or a customer's rows from an Append and its destination."""
         history, column = self.history, self.code.column if _is_erased_by_customer(sink) else "id"
         erase(self._ledger, self.spec, sink, {column: value}, *AUDIT)
-        if kind_of(sink) == APPEND:
-            self.warehouse.execute(f"delete from {sink} where {column} = %s", [value])
         for offset in filter(history.is_loaded, history.processed):
             order = history.orders[offset]
             is_match = value == (order.id if column == "id" else history.processed[offset].customer_of(order))

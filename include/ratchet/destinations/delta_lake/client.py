@@ -169,7 +169,8 @@ class DeltaLakeClient(LakeClient):
     def has_old_versions(self, before: datetime) -> bool:
         with self._translating_errors():
             hours = max(0, (datetime.now(UTC) - before) // timedelta(hours=1))
-            return bool(vacuum.unreferenced_files(self._existing_table(), hours))
+            paths = vacuum.unreferenced_files(self._existing_table(), hours)
+            return any(self._volume.size(path) is not None for path in paths)
 
     def property_warnings(self) -> list[tuple[str, str]]:
         with self._translating_errors():

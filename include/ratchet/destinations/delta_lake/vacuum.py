@@ -24,7 +24,7 @@ def obsolete_files(table: DeltaTable, pending: timedelta) -> list[str]:
 
 
 def unreferenced_files(table: DeltaTable, hours: int) -> list[str]:
-    """Return the stored files that were removed or orphaned at least this long ago.
+    """Return the files that were removed or orphaned at least this long ago. Some may be deleted already.
 
     A full VACUUM would also delete unrelated files, and all data of a table in a subdirectory.
     """

@@ -263,7 +263,7 @@ def _delete_letters(
 ) -> dict[int, erasures.Sum]:
     sums: dict[int, erasures.Sum] = {}
     for at in locations:
-        position = dict(zip(remaining_rows.LOCATION, map(str, at), strict=True))
+        position = dict[str, str](zip(remaining_rows.LOCATION, map(str, at), strict=True))
         rows, checksum = _delete_rows(conn, spec, DeadLetters(), position, line, lambda _: None)[at.txid]
         earlier_rows, earlier_checksum = sums.get(at.txid, (0, 0))
         sums[at.txid] = earlier_rows + rows, (earlier_checksum + checksum) % MODULUS

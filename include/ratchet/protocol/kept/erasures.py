@@ -131,13 +131,14 @@ def _old_files(conn: Connection, pipeline: str, spec: Pipeline | None) -> Iterat
 def _remaining(conn: Connection, pipeline: str, spec: Pipeline | None) -> Iterator[Pending]:
     for sink, references in remaining_rows.stored(conn, pipeline).items():
         position, first = list[str](), min(references)
+        txid = first[0]
         if len(first) > 1 and (line := read_line(conn, pipeline)):
             topic, partition = line.topics.place(first[1])
-            position = [f"_txid={first[0]}", f"_topic={topic}", f"_partition={partition}", f"_offset={first[2]}"]
+            position = [f"_txid={txid}", f"_topic={topic}", f"_partition={partition}", f"_offset={first[2]}"]
         example = f", starting at {' '.join(position)}" if position else ""
         arguments = [sink, "COLUMN=VALUE"]
         if sink == DEAD_LETTERS:
-            arguments = [kept_records_name(spec) if _is_correctable(conn, pipeline, first[0]) else sink, *position]
+            arguments = [kept_records_name(spec) if _is_correctable(conn, pipeline, txid) else sink, *position]
         yield Pending(
             f"{sink} still has {counted(len(references), 'row')} of an erased customer{example}. Run "
             f"`{command_for('erase', pipeline, *arguments)}`, or repeat the erasure to check again",

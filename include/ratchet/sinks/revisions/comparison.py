@@ -202,7 +202,9 @@ def cleared_values(
     if not (names := sorted(removed & catalog.columns_of(conn, [relation])[relation].keys())):
         return {}
     query = sink.rows_of(pipeline, committed.txid).with_only_columns(*(func.count(sa.column(name)) for name in names))
-    return {name: count for name, count in zip(names, conn.execute(query.where(*conditions)).one(), strict=True) if count}
+    return {
+        name: count for name, count in zip(names, conn.execute(query.where(*conditions)).one(), strict=True) if count
+    }
 
 
 def _check_repeated(conn: Connection, sink: Sink, candidate: Table) -> None:
