@@ -242,7 +242,7 @@ def test_the_readers_role_reads_every_sink_and_the_whole_ledger_but_no_stage(gra
         transact(ledger, "run")
         prepare(ledger, LINE, start(ledger, LINE, Log(), "run", 1))
     with psycopg.connect(granted.url(granted.reader)) as conn:
-        hidden = "ratchet_delta.", "ratchet.chunks", "ratchet.kept_chunks", "ratchet.dead_letters"
+        hidden = "ratchet_delta.", "ratchet.chunks", "ratchet.kept_chunks", "ratchet.row_chunks", "ratchet.dead_letters"
         of_ledger = [name for name in metadata.tables if not name.startswith(hidden)]
         for name in ("rows", "totals", "latest", "archive.rows", *of_ledger):
             conn.execute(sql.SQL("select * from {}").format(sql.Identifier(*name.split("."))))
@@ -250,6 +250,7 @@ def test_the_readers_role_reads_every_sink_and_the_whole_ledger_but_no_stage(gra
     reading = sql.SQL("select * from {}").format(sql.Identifier("ratchet_stage", stage))
     assert granted.is_refused(granted.reader, reading)
     assert granted.is_refused(granted.reader, sql.SQL("table ratchet.kept_chunks"))
+    assert granted.is_refused(granted.reader, sql.SQL("table ratchet.row_chunks"))
 
 
 def test_reader_cannot_read_raw_records(granted):

@@ -75,7 +75,7 @@ def test_replay_and_erase_after_an_upgrade(ledger_url, tmp_path, monkeypatch):
 
 
 @pytest.mark.all
-def test_pipeline_role_hides_a_superseded_row_from_before_the_upgrade(roles, tmp_path):  # noqa: F811
+def test_pipeline_role_erases_after_an_upgrade_and_a_replay(roles, tmp_path):  # noqa: F811
     owner = roles.url(roles.owner)
     python(extract(FORMAT_5, tmp_path, "include/ratchet"), "-c", OLD_UPSERT, owner, roles.pipeline, roles.reader)
     sink = Upsert("latest", key="id int", columns="version int", order="version")
@@ -87,10 +87,15 @@ def test_pipeline_role_hides_a_superseded_row_from_before_the_upgrade(roles, tmp
     box.url = roles.url(roles.pipeline)
     box._append([{"id": 1, "version": 1}, {"id": 2, "version": 1}, {"id": 1, "version": 2}])
     with Ledger(box.url) as box._ledger:
+        with pytest.raises(NotRevisable, match="ratchet replay shop --from 1 --to "):
+            erase_records(box._ledger, box.spec, {"id": "1"}, "a request", "ann")
+        box.replay(1)
+        box.replay(2)
         erase_records(box._ledger, box.spec, {"id": "1"}, "a request", "ann")
         replay.cancel_range(box._ledger, box.spec, 1, 1, "a request", "ann")
         box.commit()
         assert box.query("select id from latest") == [{"id": 2}] and box.verify() == []
+    assert roles.is_refused(roles.reader, "table ratchet.row_chunks")
 
 
 @pytest.mark.all

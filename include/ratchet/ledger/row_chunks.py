@@ -17,6 +17,7 @@ from ratchet.ledger.connection import driver_of
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.schema import row_chunks
 from ratchet.ledger.work import ChunkSum, OffsetRange, SliceToken
+from ratchet.values.txids import Txids
 
 _c = row_chunks.c
 _INSERT = (
@@ -65,6 +66,10 @@ def totals(conn: Connection, pipeline: str, sink: str, first: int, last: int) ->
     query = select(_c.txid, _c.revision, func.sum(_c.rows), func.sum(_c.checksum)).group_by(_c.txid, _c.revision)
     rows = conn.execute(query.where(_c.pipeline == pipeline, _c.sink == sink, _c.txid.between(first, last)))
     return {(txid, revision): ChunkSum(int(count), int(checksum)) for txid, revision, count, checksum in rows}
+
+
+def txids(conn: Connection, pipeline: str) -> Txids:
+    return Txids.of(conn.scalars(select(_c.txid).where(_c.pipeline == pipeline).distinct()))
 
 
 def read(

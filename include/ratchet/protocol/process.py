@@ -10,13 +10,14 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, Vote, counted
 from ratchet.logs import get_logger, progress_step
-from ratchet.protocol import renamed_fields
+from ratchet.protocol import removed_columns, renamed_fields
 from ratchet.protocol.delivery.deliver import Open, no_connections
 from ratchet.protocol.revisions import carry
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.votes import Cast, cast_vote, vote_no
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.values.drift import Drift, rename_advice
+from ratchet.values.record_set import RecordSet
 
 
 @dataclass(frozen=True)
@@ -91,7 +92,13 @@ def process_slice(
 def _run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable[[], Vote]) -> Vote:
     """Run the job. A loss comes without advice to replay again if that has become impossible meanwhile."""
     try:
-        return run()
+        vote = run()
+        # The job's own check comes first, because it recognizes a renamed field.
+        if work.baseline and work.releases is None:
+            with ledger.snapshot() as conn:
+                periods = work.selection and work.selection.periods
+                removed_columns.check(conn, spec, work.token.txid, periods, vote.selected or RecordSet())
+        return vote
     except ReplayLoss:
         try:
             with ledger.snapshot() as conn:

@@ -49,7 +49,8 @@ def test_rows_of_expired_records(open_box):
     assert first.remaining == repeated.remaining == {"orders": 1, "latest": 1, "firsts": 1, "totals": 1}
     assert first.reverted == {"latest": 1} and ALICE not in repr(first)
     assert [each.needs_operator for each in status(box.ledger, "shop").pending_erasures] == [True] * 4
-    assert not any(name.startswith("ratchet.") for name in box.tables_with(ALICE))
+    assert [name for name in box.tables_with(ALICE) if name.startswith("ratchet.")] == ["ratchet.row_chunks"]
+    assert "the row chunks of transaction 1, without kept records" in {each.location for each in repeated.copies}
     box.follow(repeated.problems)
     assert not box.pending() and not box.tables_with(ALICE) and not box.erase_records(customer=ALICE).problems
     assert box.ids("latest") == box.ids("orders") == [2] and box.verify() == []
@@ -59,7 +60,7 @@ def test_rows_of_expired_records(open_box):
 def test_unreplayable_transaction_stays_incomplete(open_box):
     box = open_box(spec_of(ORDERS, TOTALS))
     box.commit([order(1, ALICE), order(2, BOB), order(3, ALICE, "many")])
-    box.erase("orders", customer=ALICE)
+    box.erase("orders", _partition=0, _offset=0)
     problems = box.erase_records(customer=ALICE).problems
     repeated = box.erase_records(customer=ALICE)
     assert repeated.remaining == {"totals": 1} and repeated.problems and len(repeated.pending) == 2
@@ -177,26 +178,20 @@ def test_new_required_field_keeps_other_rows(open_box):
     box.commit([order(1, ALICE), order(2, BOB)])
     box.deploy(spec_of(value=Json(f"{FIELDS}, region string not null")))
     box.erase_records(customer=ALICE)
-    with pytest.raises(ReplayLoss):
-        box.commit()
-    assert 2 in box.ids("orders") and box.pending()[0].needs_operator
+    box.commit()
+    assert box.ids("orders") == [2] and not box.pending()
 
 
 @slow
-@pytest.mark.parametrize("amount", [7, None], ids=["declared", "given up"])
-def test_removed_column_is_not_cleared(open_box, amount):
+def test_removed_column_is_not_cleared(open_box):
     box = open_box(spec_of())
     box.commit([order(1, ALICE), order(2, BOB, 7)])
     box.commit([order(3, ALICE)])
     box.deploy(spec_of(Append("orders", columns="id int, customer string not null")))
-    before = box.dump()
-    with pytest.raises(NotRevisable, match="transaction 1 would clear the removed column orders.amount"):
-        box.erase_records(customer=ALICE)
-    assert box.dump() == before
-    box.deploy(spec_of()) if amount else box.replay(1)
     box.erase_records(customer=ALICE)
     box.commit()
-    assert box.query('select id, amount from ratchet_delta."public.orders"') == [{"id": 2, "amount": amount}]
+    assert box.query('select id, amount from ratchet_delta."public.orders"') == [{"id": 2, "amount": 7}]
+    assert box.verify() == []
 
 
 @slow

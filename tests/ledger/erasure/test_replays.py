@@ -125,7 +125,9 @@ def test_lake(open_box, tmp_path, option):
     box.commit([order(5, ALICE)])
     assert lake.address in {copy.location for copy in box.erase_records(customer=ALICE).copies}
     box.commit()
-    assert ids_in(lake) == [2] and not box.pending() and not box.tables_with(ALICE) and box.verify() == []
+    assert ids_in(lake) == [2] and not box.tables_with(ALICE) and box.verify() == []
+    (pending,) = box.pending()
+    assert pending.message.startswith(f"old versions of {lake.address}")
 
 
 @slow
@@ -267,24 +269,21 @@ def test_interruption_at_every_write(box):
 def test_sink_erasure_keeps_its_ban(box):
     assert "the kept records" in {copy.location for copy in box.erase("orders", customer=ALICE).copies}
     result = box.erase_records(customer=ALICE)
-    assert result.problems and not result.replays and result.remaining == {"dead_letters": 1}
-    assert box.tables_with(ALICE) == {"ratchet_delta.dead_letters"} and box.verify() == []
+    assert result.problems and not result.replays and not result.remaining
+    assert not box.tables_with(ALICE) and box.verify() == []
     with pytest.raises(NotRevisable, match="erased"):
         box.replay(1)
 
 
 @slow
-def test_gates_allow_for_the_erasure(open_box):
+def test_gates_stop_only_later_replays(open_box):
     balanced = Condition("balanced", "(select sum(amount) = 0 from orders)")
     box = open_box(spec_of(gates=[balanced]))
     box.commit([order(1, ALICE, 5), order(2, BOB, -5)])
     box.erase_records(customer=ALICE)
     box.commit()
-    box.deploy(spec_of(ORDERS, TOTALS, gates=[balanced]))
-    box.replay(1)
     assert box.ids("orders") == [2]
-    box.deploy(spec_of(ORDERS, TOTALS, gates=[Condition("other", "false")]))
-    with pytest.raises(Refused, match="other"):
+    with pytest.raises(Refused, match="balanced"):
         box.replay(1)
 
 
@@ -371,7 +370,7 @@ def test_command(box, monkeypatch):
     declined = run(answer="n\n")
     assert declined.exit_code == 1 and "would erase 2 kept records" in declined.stderr and not box.pending()
     plan = json.loads(run("--dry-run", "--json").stdout)
-    assert plan["topics"] == {"shop": 2} and "could not check what else" in plan["warnings"][0]
+    assert plan["topics"] == {"shop": 2} and not plan["warnings"]
     assert "ERASURE PENDING: the replay of transaction 1" in run(answer="y\n").stdout
     box.commit()
     assert "no erasure is pending" in run("--yes").stdout

@@ -173,7 +173,7 @@ def test_load_during_the_commit_supersedes_a_change(load, monkeypatch):
 
     monkeypatch.setattr(Upsert, "replace", replace_and_load)
     box._records[:2] = [sale(1, 1, v=2), sale(2, 2, v=2)]
-    assert box.complete(box.backfill(1))[0]
+    assert box.complete(box.backfill(1, of=(1, 2)))[0]
     assert list(latest_changes(box)["latest"].dates) == march(2)
 
 

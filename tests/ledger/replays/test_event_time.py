@@ -74,7 +74,7 @@ def test_backfill_of_history_published_later(load):
     with box._ledger.snapshot() as conn:
         preview = plan.plan(conn, box.spec, plan.Selection(parse_period("2025-03", "2025-03", "UTC")))
     assert "2025-03-05 00:00:00 (UTC) by at," in "".join(plan.describe(preview))
-    assert box.complete(box.backfill(1))[0] and box.values()[:3] == [1, 7, 8]
+    assert box.complete(box.backfill(1))[0] and box.values()[:3] == [1, -7, -8]
 
 
 @slow
@@ -98,9 +98,10 @@ def test_routes_with_every_type(load):
 
 @slow
 @pytest.mark.parametrize(
-    "mistake", [{"at": "at timestamp from shipped"}, {"event_time": "shipped"}, {"event_time": None}]
+    ("mistake", "own_date"),
+    [({"at": "at timestamp from shipped"}, 5), ({"event_time": "shipped"}, 2), ({"event_time": None}, 2)],
 )
-def test_wrong_event_time_is_undone_by_the_same_dates(load, mistake):
+def test_backfill_by_a_wrong_event_time_is_undone(load, mistake, own_date):
     box = load(declare("correct"), [Record(sale(2).value, timestamp=day(5))], [sale(5)], [sale(9)])
     box.deploy(declare("wrong", **mistake))
     box.commit([sale(5)])
@@ -108,7 +109,8 @@ def test_wrong_event_time_is_undone_by_the_same_dates(load, mistake):
     assert box.complete(box.backfill(5))[0] and box.values()[0] == -2
     box.deploy(declare("correct"))
     scan(box)
-    assert box.complete(box.backfill(5, clear=1))[0] and box.values() == [2, 5, 9, 5]
+    assert all(box.complete(box.backfill(number, clear=1))[0] for number in {5, own_date})
+    assert box.values() == [2, 5, 9, 5]
     assert overlap(box, "2025-03-12") == Overlap()
 
 

@@ -81,11 +81,7 @@ def test_an_erasure_after_a_new_required_field_keeps_other_customers(postgres):
         box.commit([{"id": n} for n in range(200)])
         box.deploy(spec(", region string not null"))
         box.erase_records(id=0)
-        with pytest.raises(ReplayLoss, match="in 199 records"):
-            box.commit()
-        assert column(box, "id") == list(range(200))
-        box.deploy(spec(", region string"))
-        box.replay(1)
+        box.commit()
         assert column(box, "id") == list(range(1, 200))
 
 

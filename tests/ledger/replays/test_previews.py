@@ -4,6 +4,7 @@ import random
 from contextlib import ExitStack
 from dataclasses import asdict, replace
 from datetime import datetime
+from functools import partial
 from zoneinfo import ZoneInfo
 
 import pyarrow as pa
@@ -73,12 +74,19 @@ class Baskets(Sandbox):
     def preview(self, *txids, **options):
         return preview(self._ledger, self.spec, self.reprocess, txids, **options)
 
+    def replay_dates(self, period):
+        with self._ledger.snapshot() as conn:
+            planned = plan.plan(conn, self.spec, plan.Selection(period))
+        plan.queue(self._ledger, self.spec, planned, "a test", "me")
+
     def check(self, *txids, action=None, **options):
         """Assert that a preview changes nothing and predicts the replay or another action, and return its text."""
         layouts = {sink.name: LAYOUTS[sink.name] for sink in self.spec.sinks}
         before, events = read_tables(self.url, layouts), self.query("select * from ratchet.events")
         text = "\n".join(describe(self.preview(*txids, **options).impact))
         assert (read_tables(self.url, layouts), self.query("select * from ratchet.events")) == (before, events)
+        if "period" in options:
+            action = partial(self.replay_dates, options["period"])
         if action:
             action()
             self.commit()
@@ -143,13 +151,7 @@ def baskets(postgres):
 def test_late_record_changes_only_its_own_date(baskets):
     box = baskets()
     box.rule = double
-
-    def replay_the_date():
-        with box._ledger.snapshot() as conn:
-            planned = plan.plan(conn, box.spec, plan.Selection(MARCH_11))
-        plan.queue(box._ledger, box.spec, planned, "a test", "me")
-
-    text = box.check(2, 4, period=MARCH_11, action=replay_the_date)
+    text = box.check(2, 4, period=MARCH_11)
     assert f"```text\n{text}\n```" in (ROOT / "docs/guides/backfill.md").read_text()
 
 
@@ -204,7 +206,8 @@ def test_erasure_after_a_changed_lookup(baskets):
     def erase():
         erase_records(box._ledger, box.spec, {"id": "7"}, "a test", "me")
 
-    assert "  2017-03-11: 1 removed\n  2017-03-13: 1 changed" in box.check(4, omit={4: [(0, 6)]}, action=erase)
+    text = box.check(4, omit={4: [(0, 6)]}, action=erase)
+    assert "  2017-03-11: 1 removed" in text and "2017-03-13" not in text
 
 
 @slow
@@ -253,5 +256,5 @@ def test_private_pipeline_shows_only_counts(baskets):
     box = baskets(private=True)
     box.rule = double
     result = box.preview(2, 4, period=MARCH_11)
-    assert summarize(result.impact) == ["lines: 5 rows would change", "daily: 2 rows would change"]
+    assert summarize(result.impact) == ["lines: 3 rows would change", "daily: 1 row would change"]
     assert "2017" not in str(asdict(result)) and ".00" not in str(asdict(result))

@@ -60,6 +60,8 @@ FROZEN = {
     "0028_pending_upgrades.py": "78360dbe24cd152aa8fa7d8bfaed0db66dbb52e75fb282bfe663ce8e13c68686",
     "0029_field_history.py": "03b564b53cdd6b92a3ca2ecbdbf9d8f2a3cadcab13e94e088338802d6a378ef1",
     "0030_change_tables.py": "eb3cf314a5308c00c3c54a05898b0a476b9d510f3d3b9e8470dab3aa844922b2",
+    "0031_exact_corrections.py": "2284ca837b5b7c93b844f048e7f1d91b8d0e2e76c8f0e0d857970ba5f474011e",
+    "0032_old_lake_files.py": "8fb19236b92d3c7a96aebaf4cbc574d07230949d20246f9d63ae45d5a949c2a0",
 }
 EXTRA_REVISION = f"""
 from alembic import op

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from sqlalchemy import Connection, select
 
-from ratchet.ledger import steps
+from ratchet.ledger import row_chunks, steps
 from ratchet.ledger.records import record_erasures
 from ratchet.ledger.work import counted
 from ratchet.operate.deletion.coverage import Coverage
@@ -27,10 +27,22 @@ def copies_after(conn: Connection, search: Search, coverage: Coverage) -> Iterat
     """List the locations without quoting a value."""
     yield from _unmatched(search)
     yield from _unsearched(search, coverage)
+    yield from _row_chunks(conn, search.spec, coverage)
     yield from _restored_sinks(conn, search)
     yield from in_removed_sinks(conn, search.spec)
     yield from _destinations(conn, search.spec)
     yield from outside_sinks(conn, search.spec, search.line, is_replayed=True)
+
+
+def _row_chunks(conn: Connection, spec: Pipeline, coverage: Coverage) -> Iterator[RemainingCopy]:
+    """List the chunks that may have rows of records which the search could not see."""
+    if txids := row_chunks.txids(conn, spec.name) & (coverage.unkept | coverage.uncopied):
+        yield RemainingCopy(
+            "database",
+            f"the row chunks of {spans(txids)}, without kept records",
+            "They have rows of single records for keyed sinks, and were not searched. They are deleted when "
+            f"keep_deltas has passed, or by `ratchet compact {spec.name}`.",
+        )
 
 
 def _restored_sinks(conn: Connection, search: Search) -> Iterator[RemainingCopy]:

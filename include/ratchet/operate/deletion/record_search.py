@@ -24,7 +24,8 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.topics import Topics
 from ratchet.operate.deletion.record_conditions import Conditions
 from ratchet.operate.deletion.record_formats import readings_of
-from ratchet.operate.deletion.record_matcher import Matcher, Verdicts, mask_of
+from ratchet.operate.deletion.record_matcher import Matcher, Verdicts
+from ratchet.operate.deletion.record_text import mentions
 from ratchet.operate.replays.schemas import endpoints_for
 from ratchet.source.kept import reader
 from ratchet.spec.pipeline import Pipeline
@@ -35,8 +36,6 @@ from ratchet.values.txids import Txids
 MAX_RECORDS = 1_000_000
 """The most records that one command erases."""
 _EXAMPLES = 5
-_DISTINCTIVE_BYTES = 5
-"""A shorter value occurs in other records by chance."""
 _Key = tuple[str, bytes]
 """A topic and a Kafka key."""
 
@@ -118,6 +117,8 @@ class Search:
         self.skipped_topics = set[str]()
         self.mixed, self.undecodable, self.mentions, self.needed_deletions = Sample(), Sample(), Sample(), Sample()
         self.other_case, self.before, self.unmapped, self.replaced = Sample(), Sample(), Sample(), Sample()
+        self.own_undecodable, self.shared_undecodable = dict[Location, _Key](), list[Location]()
+        """The undecodable records with a Kafka key of the matches. A shared key also has other people's records."""
         self._keys = dict[Location, _Key]()
         self._has_deletions = False
 
@@ -129,7 +130,7 @@ class Search:
             self.searched = totals.txids & Txids.between(wanted[0], min(wanted[-1], self.line.head))
         for chunk in self._chunks():
             self._match(chunk)
-        if self._has_deletions and self._keys and self.conditions.offset is None:
+        if (self._has_deletions or self.undecodable.count) and self._keys and self.conditions.offset is None:
             self._follow_keys()
 
     def by_txid(self) -> dict[int, list[Position]]:
@@ -162,7 +163,8 @@ class Search:
             self._keys |= chunk.keys(records, verdicts.matches)
             self._has_deletions |= bool(verdicts.deletions.any())
             self._note_doubts(chunk, chunk.matchers, records, verdicts)
-            self._note_mentions(chunk, records.filter(pa.array(~verdicts.matches & ~verdicts.deletions)))
+            rest = records.filter(pa.array(~verdicts.matches & ~verdicts.deletions))
+            self.mentions.add(chunk.locations(rest, mentions(rest, self.conditions, self.sources[chunk.topic])))
         self._check_size(len(self.matches))
 
     def _note_doubts(self, chunk: _Chunk, matchers: _Matchers, records: pa.RecordBatch, verdicts: Verdicts) -> None:
@@ -178,15 +180,13 @@ class Search:
                     sorted({at for each in alternatives for at in chunk.locations(rest, each.compare(rest).matches)})
                 )
 
-    def _note_mentions(self, chunk: _Chunk, records: pa.RecordBatch) -> None:
-        text = max(self.conditions.texts, key=len)
-        if len(text) >= _DISTINCTIVE_BYTES:
-            keys, values = (mask_of(pc.match_substring(records.column(name), text)) for name in ("_key", "_value"))
-            self.mentions.add(chunk.locations(records, keys | values))
-
     def _follow_keys(self) -> None:
-        """Add the deletions of the matches' Kafka keys, unless the key also has other customers' records."""
-        keys, deletions, shared = set(self._keys.values()), dict[Location, _Key](), set[_Key]()
+        """Add the deletions of the matches' Kafka keys, unless the key also has other customers' records.
+
+        The undecodable records of those keys are only noted, because nothing shows whose they are.
+        """
+        keys, shared = set(self._keys.values()), set[_Key]()
+        deletions, undecodable = dict[Location, _Key](), dict[Location, _Key]()
         wanted = {
             name: pa.array([key for topic, key in keys if topic == name], pa.binary()) for name in self.by_topic()
         }
@@ -197,7 +197,10 @@ class Search:
             verdicts = chunk.matchers.certain.compare(records)
             deletions |= chunk.keys(records, verdicts.deletions)
             shared.update(chunk.keys(records, verdicts.others & ~verdicts.deletions).values())
-            self._check_size(len(deletions))
+            undecodable |= chunk.keys(records, ~verdicts.decoded)
+            self._check_size(len(deletions) + len(undecodable))
+        self.own_undecodable = {at: key for at, key in undecodable.items() if key not in shared}
+        self.shared_undecodable = [at for at, key in undecodable.items() if key in shared]
         self.matches.update(at for at, key in deletions.items() if key not in shared)
         self.keep({at for at, key in deletions.items() if key in shared} & self.matches)
 

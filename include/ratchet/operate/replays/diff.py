@@ -26,7 +26,7 @@ from ratchet.ledger.transactions import newest_revision, read_line
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.operate.replays import replay
 from ratchet.operate.replays.candidates import Candidates
-from ratchet.protocol import row_limits, sink_gaps
+from ratchet.protocol import removed_columns, row_limits, sink_gaps
 from ratchet.protocol.failures import first_line
 from ratchet.protocol.revisions.applied import newest_applied, newest_whole, voted_of
 from ratchet.protocol.revisions.eligibility import Eligibility
@@ -162,6 +162,8 @@ def _compare_transaction(
 
         replaced = (None if periods == () else reprocess(work, take)) or RecordSet()
         replaced |= work[0].selection.erased if work and work[0].selection else RecordSet()
+        if not (accept_loss or periods == ()):
+            removed_columns.check(conn, spec, txid, periods if is_partial else None, replaced)
         compared: list[SinkDifference] = []
         for sink in sinks:
             committed, table = voted_of(conn, spec.name, sink, txid), temporary[sink.name]

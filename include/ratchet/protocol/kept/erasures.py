@@ -4,29 +4,34 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from datetime import UTC
 
 from sqlalchemy import Connection
 
 from ratchet.destinations import row_ids
+from ratchet.destinations.lake import OPTIMIZE_DAG, Lake
 from ratchet.ledger import destination_gaps, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.gaps import Gap, GapCause
 from ratchet.ledger.records import record_erasures
 from ratchet.ledger.records.record_erasures import NO_TRANSACTION, Entry
 from ratchet.ledger.rows import DestinationRow
+from ratchet.ledger.schema import SCHEMA
 from ratchet.ledger.transactions import lock_pipeline, lock_rows, read_line
 from ratchet.ledger.work import counted
-from ratchet.protocol.kept import remaining_rows
+from ratchet.protocol.kept import offline, remaining_rows
 from ratchet.protocol.revisions import replays
 from ratchet.sinks import erasures
 from ratchet.sinks.lookup import totals_of
 from ratchet.sinks.revisions import exchanged
 from ratchet.sinks.schema import validation
 from ratchet.sinks.totals import key_log
-from ratchet.spec.pipeline import Pipeline
-from ratchet.spec.quoting import command_for
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.spec.quoting import command_for, shell_word
 from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
+
+KEPT_RECORDS = "kept_records"
 
 
 @dataclass(frozen=True)
@@ -43,7 +48,7 @@ def pending(conn: Connection, pipeline: str, spec: Pipeline | None = None) -> li
     if entries := record_erasures.incomplete(conn, pipeline):
         reasons = [*_replays(conn, pipeline, entries), *_deliveries(conn, pipeline, spec, entries)]
         reasons = reasons or [Pending("the maintenance DAG has yet to clear the key logs")]
-    return [*reasons, *_remaining(conn, pipeline)]
+    return [*reasons, *_remaining(conn, pipeline, spec), *_old_files(conn, pipeline, spec)]
 
 
 def complete(ledger: Ledger, spec: Pipeline) -> list[str]:
@@ -69,15 +74,22 @@ def complete(ledger: Ledger, spec: Pipeline) -> list[str]:
             by_key = erasures.sums_by_txid(conn, name, totals.parent.table, 1, line.head)
             key_log.forget_deleted(conn, totals, [*txids, *by_key])
         steps.clear_refusals(conn, name)
-        record_erasures.mark_complete(conn, name, line.step)
+        lakes = _changed_lakes(conn, spec, entries)
+        record_erasures.mark_complete(conn, name, line.step, lakes)
         remaining_rows.recheck(conn, spec)
         sinks = ", ".join(remaining_rows.stored(conn, name))
-    subject = f"the erasure from {spans(txids)}" if txids else "the erasure by key"
-    return [
-        f"{subject} is delivered, but erased customers still have rows in {sinks}"
-        if sinks
-        else f"{subject} is complete"
-    ]
+    subject = f"the erasure from {spans(txids)}" if txids else "the erasure from a sink"
+    if sinks:
+        return [f"{subject} is delivered, but erased customers still have rows in {sinks}"]
+    if lakes:
+        return [f"{subject} is delivered, but old files of {', '.join(lakes)} still hold the rows"]
+    return [f"{subject} is complete"]
+
+
+def kept_records_name(spec: Pipeline | None) -> str:
+    """Return the argument that selects the kept records. A sink with the usual name takes precedence."""
+    is_taken = spec and any(sink.name == KEPT_RECORDS for sink in spec.sinks)
+    return f"{SCHEMA}.{KEPT_RECORDS}" if is_taken else KEPT_RECORDS
 
 
 def in_progress(conn: Connection, pipeline: str, txids: Sequence[int]) -> Txids:
@@ -86,17 +98,60 @@ def in_progress(conn: Connection, pipeline: str, txids: Sequence[int]) -> Txids:
     return Txids.of((*running, *replays.queued(conn, pipeline, txids)))
 
 
-def _remaining(conn: Connection, pipeline: str) -> Iterator[Pending]:
+def _changed_lakes(conn: Connection, spec: Pipeline, entries: Sequence[Entry]) -> list[str]:
+    """Return the lake tables from which these erasures may have deleted rows."""
+    sinks, everywhere = set[str](), False
+    for entry in entries:
+        step = steps.step_of(conn, spec.name, entry.step or 0) if entry.txid == NO_TRANSACTION else None
+        sinks.update(step and step.erased_from or ())
+        everywhere |= step is None
+    written = {row.destination for row in steps.destinations_of(conn, spec.name) if row.started}
+    destinations = (each for sink in spec.sinks if everywhere or sink.name in sinks for each in sink.destinations)
+    return [each.address for each in destinations if isinstance(each, Lake) and each.address in written]
+
+
+def _old_files(conn: Connection, pipeline: str, spec: Pipeline | None) -> Iterator[Pending]:
+    declared = {each.address: each for sink in (spec.sinks if spec else ()) for each in sink.destinations}
+    for address, times in record_erasures.old_files(conn, pipeline).items():
+        lake, row = declared.get(address), steps.destination(conn, pipeline, address)
+        if row is None or (spec and not isinstance(lake, Lake)):
+            continue
+        days = " to ".join(dict.fromkeys(f"{each.astimezone(UTC):%Y-%m-%d}" for each in (times[0], times[-1])))
+        action = f"`ratchet optimize {pipeline} {shell_word(address)}`"
+        action = f"run {action}" if row.is_attached else f"attach it and run {action}"
+        if isinstance(lake, Lake) and lake.upkeep and row.is_attached:
+            action = f"the DAG {OPTIMIZE_DAG} removes them, or {action}"
+        yield Pending(
+            f"old versions of {address} still hold the rows that were erased ({days}). Once the table's retention "
+            f"has passed, by default after seven days, {action}"
+            + (f". {lake.AFTER_UPKEEP}" if isinstance(lake, Lake) else "")
+        )
+
+
+def _remaining(conn: Connection, pipeline: str, spec: Pipeline | None) -> Iterator[Pending]:
     for sink, references in remaining_rows.stored(conn, pipeline).items():
-        example, first = "", min(references)
+        position, first = list[str](), min(references)
+        txid = first[0]
         if len(first) > 1 and (line := read_line(conn, pipeline)):
             topic, partition = line.topics.place(first[1])
-            example = f", starting at _txid={first[0]} _topic={topic} _partition={partition} _offset={first[2]}"
+            position = [f"_txid={txid}", f"_topic={topic}", f"_partition={partition}", f"_offset={first[2]}"]
+        example = f", starting at {' '.join(position)}" if position else ""
+        arguments = [sink, "COLUMN=VALUE"]
+        if sink == DEAD_LETTERS:
+            arguments = [kept_records_name(spec) if _is_correctable(conn, pipeline, txid) else sink, *position]
         yield Pending(
             f"{sink} still has {counted(len(references), 'row')} of an erased customer{example}. Run "
-            f"`{command_for('erase', pipeline, sink, 'COLUMN=VALUE')}`, or repeat the erasure to check again",
+            f"`{command_for('erase', pipeline, *arguments)}`, or repeat the erasure to check again",
             needs_operator=True,
         )
+
+
+def _is_correctable(conn: Connection, pipeline: str, txid: int) -> bool:
+    """Return whether an erasure of this transaction's kept records is expected to reach its rows."""
+    is_abandoned = record_erasures.outdated(conn, pipeline, txid, txid) - record_erasures.unreplayed(conn, pipeline)
+    return offline.is_kept(conn, pipeline, txid) and not (
+        is_abandoned or erasures.affected_txids(conn, pipeline, txid, txid)
+    )
 
 
 def _replays(conn: Connection, pipeline: str, entries: Sequence[Entry]) -> Iterator[Pending]:
@@ -130,10 +185,10 @@ def _delivery(conn: Connection, row: DestinationRow, replayed: Sequence[tuple[in
             yield Pending(f"{row.destination} is detached and still has the rows. Run `{attach}`", needs_operator=True)
         return
     gaps = list(filter(_may_hold_rows, destination_gaps.read(conn, row)))
-    by_key = [step for txid, step in replayed if txid == NO_TRANSACTION]
-    if any(_misses_key(conn, row, gap, step) for gap in gaps for step in by_key):
+    from_sinks = [step for txid, step in replayed if txid == NO_TRANSACTION]
+    if any(_misses_step(conn, row, gap, step) for gap in gaps for step in from_sinks):
         remedy = command_for("attach", row.pipeline, row.destination, "--anew")
-        yield Pending(f"{row.destination} missed an erasure by key. Run `{remedy}`", needs_operator=True)
+        yield Pending(f"{row.destination} missed an erasure from its sink. Run `{remedy}`", needs_operator=True)
     elif missed := {
         txid for gap in gaps for txid, step in replayed if txid in gap.txids and step <= (gap.last_step or 0)
     }:
@@ -143,7 +198,7 @@ def _delivery(conn: Connection, row: DestinationRow, replayed: Sequence[tuple[in
         yield Pending(f"{row.destination} missed the replay of {spans(missed)}. Run `{remedy}`", needs_operator=True)
 
 
-def _misses_key(conn: Connection, row: DestinationRow, gap: Gap, number: int) -> bool:
+def _misses_step(conn: Connection, row: DestinationRow, gap: Gap, number: int) -> bool:
     if not (gap.first_step or 0) <= number <= (gap.last_step or 0):
         return False
     step = steps.step_of(conn, row.pipeline, number)
