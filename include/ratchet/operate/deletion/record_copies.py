@@ -40,8 +40,8 @@ def _row_chunks(conn: Connection, spec: Pipeline, coverage: Coverage) -> Iterato
         yield RemainingCopy(
             "database",
             f"the row chunks of {spans(txids)}, without kept records",
-            "They have rows of single records for keyed sinks, and were not searched. They are deleted when "
-            f"keep_deltas has passed, or by `ratchet compact {spec.name}`.",
+            "They have rows of single records for keyed sinks, and were not searched. They are deleted after "
+            "keep_deltas, or when these transactions are pruned.",
         )
 
 
