@@ -7,7 +7,7 @@ import pyarrow.compute as pc
 import pytest
 
 from ratchet import Accumulate, Append, Debezium, First, Json, KafkaConnect, Pipeline, Route, Topic, Upsert
-from ratchet.errors import IllegalMove, NotRevisable, ReplayLoss
+from ratchet.errors import IllegalMove
 from ratchet.operate.kept.deletion import expire
 from ratchet.operate.replays import replay
 from ratchet.operate.snapshot.status import status

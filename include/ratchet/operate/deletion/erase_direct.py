@@ -11,8 +11,8 @@ from dataclasses import replace
 
 from sqlalchemy import Connection
 
-from ratchet.destinations.reader import reading
 from ratchet.destinations.lake import Lake
+from ratchet.destinations.reader import reading
 from ratchet.errors import IllegalMove, SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.records import record_erasures
