@@ -92,7 +92,7 @@ def rig(ledger_url, kafka_properties, monkeypatch) -> Iterator[Rig]:
         made = Rig(ledger, client, kafka_properties)
         monkeypatch.setattr(topic_watcher.connections, "ledger_url", lambda _: made.url())
         monkeypatch.setattr(topic_watcher.connections, "kafka_properties", lambda _: made.kafka())
-        monkeypatch.setattr(topic_watcher, "begins_to_come", lambda name: made.coming.get(name, 0))
+        monkeypatch.setattr(topic_watcher, "begins_to_come", lambda name, soon: made.coming.get(name, 0))
         monkeypatch.setattr(topic_watcher, "lacks_slot", lambda name, task: (name, task) in made.without_slot)
         monkeypatch.setattr(topic_watcher, "waiting_slices", lambda name: (name, "process") in made.without_slot)
         monkeypatch.setattr(topic_watcher, "MIN_POLL_SECONDS", 0.1)
@@ -236,7 +236,7 @@ def test_slow_poll_requests_one_run(rig: Rig, monkeypatch):
     spec, delay = rig.pipeline("overloaded"), 0.0
     rig.send(spec, 1)
 
-    def answer_slowly(_: str) -> int:
+    def answer_slowly(_: str, soon: bool) -> int:
         nonlocal delay
         delay += 2 * MIN_BACKOFF_SECONDS
         return 0

@@ -83,7 +83,6 @@ def test_a_valid_spec_needs_only_four_fields():
         ({"foreign_keys_within": timedelta(0)}, "Pipeline.foreign_keys_within: Input should be greater than 0"),
         ({"foreign_keys_within": timedelta.max}, "Pipeline.foreign_keys_within: Input should be less than or equal"),
         ({"max_future": timedelta(days=2)}, 'max_future: applies only to plan="interval"'),
-        ({"schedule": "@daily", "runs": Arrivals()}, "runs: cannot be combined with schedule"),
         ({"runs": "records"}, "Pipeline.runs"),
         ({"runs": Arrivals(min_records=1_000_001)}, "runs: min_records must not exceed max_records"),
         ({"gates": [MaxChange("ordres", 2)]}, "gates: MaxChange names 'ordres'"),

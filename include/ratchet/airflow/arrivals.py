@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
-from airflow import sdk
 from airflow.sdk import Asset, AssetWatcher
 from airflow.triggers.base import BaseEventTrigger, TriggerEvent
 
@@ -66,14 +65,6 @@ class ArrivalsTrigger(BaseEventTrigger):
     async def run(self) -> AsyncIterator[TriggerEvent]:
         async for reason in topic_watcher.watch(self.kafka, self.ledger, self.arriving):
             yield TriggerEvent({"why": reason})
-
-
-def schedule_of(spec: Pipeline, runs: Arrivals) -> Any:
-    """Return a schedule under which one run consumes all queued events, since they announce the same records."""
-    asset = arrivals_of(spec, runs)
-    # By default, Airflow 3.4 creates a run for each event.
-    timetable = getattr(sdk, "AssetTriggeredTimetable", None)
-    return timetable(sdk.AssetAll(asset), batch_asset_events=True) if timetable else [asset]
 
 
 def arrivals_of(spec: Pipeline, runs: Arrivals) -> Asset:

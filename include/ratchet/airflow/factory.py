@@ -7,11 +7,13 @@ import re
 import sys
 from collections.abc import Sequence
 from datetime import timedelta
+from typing import Any
 from zoneinfo import ZoneInfo
 
-from airflow.sdk import DAG, Asset, CronDataIntervalTimetable, Param, chain
+from airflow.sdk import DAG, Param, chain
 
 from ratchet.airflow import arguments
+from ratchet.airflow.asset_schedule import on_events
 from ratchet.airflow.begin import BeginOperator
 from ratchet.airflow.commit import CommitOperator
 from ratchet.airflow.process import SLICE_NAME, ProcessOperator
@@ -19,6 +21,7 @@ from ratchet.airflow.reporting import note_text
 from ratchet.airflow.run import DEFAULT_POOL, START
 from ratchet.airflow.run_launcher import BEGIN, PROCESS
 from ratchet.airflow.settle import SettleOperator
+from ratchet.airflow.timetables import timetable_of
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import counted
 from ratchet.operate.project.pipeline_warnings import pipeline_warnings
@@ -31,6 +34,8 @@ PROCESS_POOL = "RATCHET_PROCESS_POOL"
 """Names the pool of the process tasks, whose slots bound how many slices are worked on at once, over all pipelines.
 
 A pipeline whose spec names a pool for its tasks has that one."""
+_UNLIMITED_RUNS = 1_000_000
+"""Airflow counts a Backfill's queued runs against `max_active_runs`, and at that limit ignores asset events."""
 
 
 def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
@@ -48,7 +53,7 @@ def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
         start_date=START.replace(tzinfo=ZoneInfo(spec.timezone)),
         catchup=False,
         # Order and admission are the ledger's; two more, so that a run which skips never blocks one that works.
-        max_active_runs=spec.max_in_flight + 2,
+        max_active_runs=_UNLIMITED_RUNS if spec.runs else spec.max_in_flight + 2,
         params=_params(spec),  # pyright: ignore[reportArgumentType]: an attrs converter makes it ParamsDict
         tags=["ratchet", *spec.tags],
         doc_md=describe(spec, pipeline_warnings(spec)),
@@ -70,15 +75,12 @@ def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
     return dag
 
 
-def _schedule(spec: Pipeline) -> str | CronDataIntervalTimetable | list[Asset] | None:
-    """By interval only a timetable with intervals will do; the default one's have no length."""
-    if spec.runs is not None:
-        from ratchet.airflow.arrivals import schedule_of
+def _schedule(spec: Pipeline) -> Any:
+    if spec.runs is None:
+        return timetable_of(spec)
+    from ratchet.airflow.arrivals import arrivals_of
 
-        return schedule_of(spec, spec.runs)
-    if spec.plan == "interval" and spec.schedule is not None:
-        return CronDataIntervalTimetable(spec.schedule, timezone=spec.timezone)
-    return spec.schedule
+    return on_events(arrivals_of(spec, spec.runs), timetable_of(spec))
 
 
 def _params(spec: Pipeline) -> dict[str, Param]:
@@ -192,7 +194,7 @@ def describe(spec: Pipeline, warnings: Sequence[str] = ()) -> str:
         "### Replay",
         "Create a Backfill that reprocesses all runs, trigger a run with **Replay from**, or clear a whole run. The "
         "current code processes the same records, and replaces each transaction's rows atomically. "
-        + _replay_limit(spec),
+        f"Dates are days in {spec.timezone}. " + _replay_limit(spec),
     ]
     return "\n".join(lines)
 

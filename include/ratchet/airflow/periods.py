@@ -8,6 +8,7 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from ratchet.airflow.run_launcher import BACKFILL, PREVIEW
+from ratchet.airflow.timetables import next_backfill_date
 from ratchet.errors import SettingsError
 from ratchet.ledger.times.time_range import Period
 from ratchet.spec.pipeline import Pipeline
@@ -46,24 +47,22 @@ def explicit_period(context: Any, spec: Pipeline) -> Period | None:
 
 
 def backfill_period(context: Any, spec: Pipeline) -> Period | None:
-    """Return the time from a Backfill run's logical date to the next one of the current schedule.
+    """Return the time from a Backfill run's logical date to the next one of the current schedule, or to midnight.
 
     The run's data interval is unreliable: a Backfill reuses manual runs and those of earlier schedules with theirs.
     """
     dag_run = context["dag_run"]
     if dag_run.run_type != "backfill":
         return None
-    if spec.schedule is None:
-        raise SettingsError(f"{spec.name} no longer has a schedule. Trigger a run with replay_from and replay_to.")
-    return _scheduled_period(dag_run.logical_date, spec.schedule, spec.timezone)
+    return _scheduled_period(dag_run.logical_date, spec)
 
 
 def whole_backfill(context: Any, spec: Pipeline) -> Period | None:
     """Return the period of all dates of the run's Backfill, if the scheduler has passed them on."""
-    if not (backfill := _backfill(context)) or spec.schedule is None:
+    if not (backfill := _backfill(context)):
         return None
     first, last = (datetime.fromisoformat(backfill[name]) for name in ("first", "last"))
-    return Period(first, _scheduled_period(last, spec.schedule, spec.timezone).end)
+    return Period(first, _scheduled_period(last, spec).end)
 
 
 def describe_skipped(context: Any, spec: Pipeline) -> list[str]:
@@ -86,19 +85,10 @@ def _backfill(context: Any) -> dict[str, Any]:
     return (dag_run.conf or {}).get(BACKFILL, {}) if dag_run.run_type == "backfill" else {}
 
 
-def _scheduled_period(logical_date: datetime, schedule: str, timezone: str) -> Period:
-    from airflow.sdk.timezone import coerce_datetime
-    from airflow.timetables.base import TimeRestriction
-    from airflow.timetables.interval import CronDataIntervalTimetable
-
-    start = coerce_datetime(logical_date)
-    timetable = CronDataIntervalTimetable(schedule, timezone)  # pyright: ignore[reportAbstractUsage]
-    following = timetable.next_dagrun_info(
-        last_automated_data_interval=None, restriction=TimeRestriction(start.add(seconds=1), None, catchup=True)
-    )
-    assert following and following.data_interval, "a cron schedule does not end"
+def _scheduled_period(logical_date: datetime, spec: Pipeline) -> Period:
+    bounds = logical_date, next_backfill_date(spec, logical_date)
     # The difference of pendulum's datetimes cannot be divided by a timedelta.
-    return Period(*(datetime.fromtimestamp(each.timestamp(), UTC) for each in (start, following.data_interval.start)))
+    return Period(*(datetime.fromtimestamp(each.timestamp(), UTC) for each in bounds))
 
 
 def results_since(context: Any) -> datetime | None:

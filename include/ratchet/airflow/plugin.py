@@ -1,4 +1,4 @@
-"""Mounts the Pipelines page in Airflow's API server, and links it from Airflow's UI.
+"""Registers ratchet's listeners and timetables, and mounts the Pipelines page in Airflow's API server and UI.
 
 Every Airflow process loads plugins, so the web application is imported only on its first request. Processes that fork
 tasks or DAG parsers preload libraries for them.
@@ -15,6 +15,7 @@ from airflow.plugins_manager import AirflowPlugin
 from ratchet.airflow import backfills
 from ratchet.airflow.preload import preload
 from ratchet.airflow.reporting import notes
+from ratchet.airflow.timetables import IntervalSchedule, Schedule, Unscheduled
 
 preload()
 
@@ -28,6 +29,7 @@ async def page(scope: Any, receive: Any, send: Any) -> None:
 class Transactions(AirflowPlugin):
     name = "ratchet"
     listeners = [backfills, notes]
+    timetables = [Schedule, IntervalSchedule, Unscheduled]
     fastapi_apps = [{"app": page, "url_prefix": "/ratchet", "name": "ratchet"}]
     # The page appears in the navigation bar, and as a tab of each DAG and each run.
     external_views = [

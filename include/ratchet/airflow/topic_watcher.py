@@ -104,7 +104,7 @@ class TopicWatcher:
                 except Exception as error:
                     if not is_failing:
                         get_logger().warning(
-                            f"cannot watch {counted(len(self._watches), 'pipeline')}, retrying: {_error_message(error)}"
+                            f"cannot watch {counted(len(self._watches), 'pipeline')}, retrying: {error_message(error)}"
                         )
                     pause, is_failing = min(2 * pause, MAX_BACKOFF_SECONDS), True
                     with suppress(Exception):
@@ -129,7 +129,7 @@ def _end_offsets(
     return {(name, p): offset for name in wanted for p, offset in stable[name].items()}, missing
 
 
-def _error_message(error: Exception) -> str:
+def error_message(error: Exception) -> str:
     message = " ".join(str(error).split())
     return message if isinstance(error, RatchetError) else f"{type(error).__name__}: {message}"
 
@@ -281,9 +281,9 @@ class _Poller:
 
     @staticmethod
     def _has_pending_run(settings: Arriving) -> bool:
-        """Whether a run has yet to begin, even in a paused DAG."""
+        """Whether a run is about to begin. A Backfill's queued runs do not count, because they may wait for hours."""
         try:
-            return begins_to_come(settings.pipeline) > 0
+            return begins_to_come(settings.pipeline, soon=True) > 0
         except AirflowRuntimeError as error:
             get_logger().warning(f"{settings.pipeline}: cannot ask Airflow whether a run is about to start: {error}")
             return True

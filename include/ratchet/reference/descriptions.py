@@ -87,9 +87,9 @@ FIELDS: Mapping[type, Mapping[str, str]] = {
         ),
         "schedule": (
             "The Airflow cron expression or preset. A scheduled or manual run, with its follow-up runs, reads only "
-            "the records that had arrived when it started."
+            "the records that had arrived when it started. A Backfill has one run for each scheduled time, or for each "
+            "day without a schedule."
         ),
-        "runs": "Starts runs when records arrive, instead of on a schedule.",
         "lease_seconds": ("How long a run may go without a heartbeat before another run checks its state in Airflow."),
         "timeout_seconds": (
             "The time limit for processing a transaction, after which its staged rows are discarded. The default is "

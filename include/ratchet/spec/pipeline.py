@@ -50,11 +50,13 @@ class Pipeline(Declaration, frozen=True):
     """The tables that the pipeline fills. Required without `routes`."""
     schedule: str | None = None
     """The cron expression or preset by which Airflow starts runs. Such a run, and those that follow it, take what has
-    arrived when it begins, and no more; so does a run that a person starts."""
+    arrived when it begins, and no more; so does a run that a person starts. A Backfill has one run for each of its
+    times, or for each day without a schedule."""
     timezone: str = "UTC"
-    """The IANA time zone of the schedule, calendar periods and the dates in a replay, such as `"Europe/Berlin"`."""
+    """The IANA time zone of the schedule, calendar periods and the dates of a Backfill or replay, such as
+    `"Europe/Berlin"`."""
     runs: Arrivals | None = None
-    """In place of a schedule: records start runs."""
+    """Starts runs when records arrive, with or without a `schedule`."""
     max_records: Annotated[int, Field(ge=1)] = 1_000_000
     """The maximum offsets in one transaction. If neither this nor `slice_records` is set, a large backlog gets
     [larger transactions](../operations/deploy.md#transaction-and-slice-sizes)."""
@@ -244,8 +246,8 @@ class Pipeline(Declaration, frozen=True):
             )
         if self.ledger_owner is not None and self.keep_history is None:
             yield "ledger_owner: applies only to automatic pruning. Set keep_history, or remove it"
-        if self.runs is not None and self.schedule is not None:
-            yield ("runs: cannot be combined with schedule. Remove one of them")
+        if self.runs is not None and self.plan == "interval":
+            yield 'runs: cannot be combined with plan="interval", which loads only on schedule. Remove one of them'
         if self.runs is not None and self.runs.min_records > self.max_records:
             yield ("runs: min_records must not exceed max_records")
         if self.plan == "interval" and self.schedule is None:

@@ -43,7 +43,7 @@ def servers(scratch, holds):
 def deployed(servers, holds, scratch):
     """Return a function that gives a running pipeline. Commit 837a62c5 created the ledger and loaded `upgraded`."""
     pipelines = {name: Deployment(name, servers, holds) for name in ("daily", "interval", "manual", "arriving")}
-    pipelines["skipping"] = Deployment("skipping", servers, holds)
+    pipelines |= {name: Deployment(name, servers, holds) for name in ("skipping", "live", "both")}
     pipelines |= {name: Deployment(name, servers, holds, partitions=1) for name in ("upgraded", "filled", "submitted")}
     pipelines |= {name: Deployment(name, servers, holds, partitions=1) for name in ("udfs", "secret", "unreachable")}
     for name in ("offline", "cancelled"):

@@ -74,6 +74,11 @@ class Deployment(Line):
 
         return repeating(feed, seconds)
 
+    def hold_first_record(self, is_held):
+        """Make the transform wait whenever it gets the pipeline's first record, or let it continue."""
+        file = self.holds / f"{self.name}.wait_first"
+        file.touch() if is_held else file.unlink()
+
     def query(self, statement, *parameters):
         return self._ledger.execute(statement, parameters).fetchall()
 

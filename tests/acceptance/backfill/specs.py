@@ -29,7 +29,8 @@ def transform(records: pa.Table) -> dict[str, pa.Table]:
     """Multiply `v` by a factor from a file, which stands for lookup data that the code hash cannot see."""
     name = records["pipeline"][0].as_py()
     path = Path(os.environ["RATCHET_TEST_HOLDS"], f"{name}.factor")
-    while path.with_suffix(".wait").exists():
+    is_first = pc.min(records["id"]).as_py() == 0
+    while path.with_suffix(".wait").exists() or (is_first and path.with_suffix(".wait_first").exists()):
         time.sleep(0.1)
     factor = int(path.read_text()) if path.exists() else 1
     rows = records.drop_columns("v").append_column("v", pc.multiply(records["v"], factor))

@@ -18,9 +18,9 @@ def setting_lines(columns: Sequence[Column]) -> Iterator[str]:
     yield f"{_INDENT}# Stores whole records in the ledger database, so that backfills outlast Kafka's retention."
     yield f"{_INDENT}keep_records=timedelta(days=400),"
     for text in (
-        "A Backfill in Airflow needs a schedule:",
+        "Without a schedule, runs start only when you trigger them or create a Backfill:",
         'schedule="@daily",',
-        "To run as records arrive instead, import ratchet.Arrivals and set",
+        "To run as records arrive, import ratchet.Arrivals and set",
         "`runs=Arrivals(min_interval=timedelta(minutes=1))`.",
         "The time zone of the schedule and of a backfill's dates, which is UTC by default:",
         'timezone="America/New_York",',
