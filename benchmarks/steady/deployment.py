@@ -10,9 +10,11 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from datetime import datetime
 from pathlib import Path
 from typing import Any, LiteralString
 
+import httpx
 import psycopg
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
@@ -33,6 +35,7 @@ PIPELINE = Pipeline(name="{0}", source=Topic("{0}", value=Json(C)), sinks=[Appen
 class Deployment:
     def __init__(self, stack: Stack, ledger: psycopg.Connection[Any], airflow: psycopg.Connection[Any]):
         self._home, self._ledger, self._airflow = stack.home, ledger, airflow
+        self._api = f"{stack.airflow_url}/api/v2"
         self._producer = Producer({**stack.kafka, "log_level": 0, "enable.idempotence": True})
         self._sent: Counter[str] = Counter()
 
@@ -45,6 +48,36 @@ class Deployment:
             self._producer.poll(0)
             time.sleep(max(0, start + (tick + 1) / _TICKS_PER_SECOND - time.monotonic()))
         self._producer.flush()
+
+    def produce_at(self, name: str, at: datetime, records: int) -> None:
+        """Produce records with a Kafka timestamp in the past."""
+        for _ in range(records):
+            value = b'{"id":%d,"sent":%f}' % (self._sent[name], at.timestamp())
+            self._producer.produce(name, value, timestamp=round(at.timestamp() * 1000))
+            self._sent[name] += 1
+            if self._sent[name] % 50_000 == 0:
+                self._producer.flush()
+        self._producer.flush()
+
+    def start_backfill(self, name: str, first: datetime, last: datetime, active: int) -> None:
+        body = {"dag_id": name, "from_date": first.isoformat(), "to_date": last.isoformat(), "max_active_runs": active}
+        httpx.post(f"{self._api}/backfills", json=body, timeout=120).raise_for_status()
+
+    def backfill_runs(self, name: str) -> tuple[int, int]:
+        """Count the successful and the unfinished Backfill runs."""
+        query = """
+            select count(*) filter (where state = 'success'), count(*) filter (where state in ('queued', 'running'))
+            from dag_run where dag_id = %s and run_type = 'backfill'
+        """
+        return self._airflow.execute(query, [name]).fetchall()[0]
+
+    def replayed_rows(self, name: str) -> int:
+        query = sql.SQL("""
+            select count(*) from {} where _txid in (
+                select txid from ratchet.transactions where pipeline = %s and revision > 0 and state = 'COMMITTED'
+            )
+        """)
+        return self._ledger.execute(query.format(sql.Identifier(name)), [name]).fetchall()[0][0]
 
     def drain(self, names: Sequence[str]) -> None:
         """Wait until all runs have ended, and check that every record was loaded once."""

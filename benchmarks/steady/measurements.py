@@ -32,7 +32,7 @@ def measure(pipelines: int, scale: float) -> dict[str, Figures]:
         if can_pace:
             before = _cpu_seconds()
             time.sleep(minute)
-            results["idle"] = _report("idle", {"cores": (_cpu_seconds() - before) / minute})
+            results["idle"] = report("idle", {"cores": (_cpu_seconds() - before) / minute})
             results["paced"] = _measure_workload(deployment, "paced", ["paced"], minute)
             extra, runs = results["paced"]["cores"] - results["idle"]["cores"], results["paced"]["runs_per_day"]
             print(f"Paced: {extra:.3f} cores above idle (target: 0.1), {runs:,.0f} runs a day (3,000).", flush=True)
@@ -53,11 +53,11 @@ def _measure_workload(deployment: Deployment, label: str, names: Sequence[str], 
     for number, (start, end, figures) in enumerate(windows, 1):
         ages = deployment.ages(names, start, end)
         figures |= {"median_age": median(ages), "p95_age": quantiles(ages, n=20, method="inclusive")[-1]}
-        samples.append(_report(f"{label}, window {number}", figures))
-    medians = _report(f"{label}, medians", {key: median(each[key] for each in samples) for key in samples[0]})
+        samples.append(report(f"{label}, window {number}", figures))
+    medians = report(f"{label}, medians", {key: median(each[key] for each in samples) for key in samples[0]})
     runs = deployment.runs(names) - earlier_runs
     growth = {key: (total - usage[key]) / runs for key, total in deployment.usage(names).items()}
-    return medians | _report(f"{label}, per run of {runs}", growth)
+    return medians | report(f"{label}, per run of {runs}", growth)
 
 
 def _cpu_seconds() -> float:
@@ -65,6 +65,6 @@ def _cpu_seconds() -> float:
     return times.user + times.system + times.nice
 
 
-def _report(label: str, figures: Figures) -> Figures:
+def report(label: str, figures: Figures) -> Figures:
     print(f"{label}: {'; '.join(f'{key} {value:,.2f}' for key, value in figures.items())}", flush=True)
     return figures

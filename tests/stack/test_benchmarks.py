@@ -31,6 +31,15 @@ def smoke_test(benchmark: str, *arguments: str) -> None:
 
 
 @pytest.mark.all
+def test_arrivals_are_measured_during_a_backfill():
+    command = [sys.executable, "-m", "benchmarks.steady.backfill", "--days=2", "--records=100", "--seconds=5"]
+    done = subprocess.run(command, cwd=CHECKOUT, capture_output=True, text=True, timeout=SECONDS)
+    assert done.returncode == 0, done.stdout + done.stderr
+    results = json.loads((CHECKOUT / ".state" / "bench-steady" / "backfill.json").read_text())
+    assert results["without"]["p95_age"] > 0 and results["during"]["p95_age"] > 0
+
+
+@pytest.mark.all
 def test_every_curve_is_measured_and_drawn():
     smoke_test("curves")
     said = (CHECKOUT / ".state" / "bench" / "curves.md").read_text()
