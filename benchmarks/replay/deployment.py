@@ -159,7 +159,7 @@ class DeployedPipeline:
         def request() -> None:
             command = [Path(sys.executable).with_name("ratchet"), *arguments]
             subprocess.run(command, env={**os.environ, **self.deployment.env}, check=True, stdout=subprocess.DEVNULL)
-            # Maintenance would start the first run at some point in the next minute.
+            # A baseline without the DAG ratchet-replays would wait up to a minute for maintenance.
             Runs(self.spec.name, self.stack).trigger()
 
         return self._time("replay", request)

@@ -13,6 +13,7 @@ from kafka import KafkaAdminClient
 from kafka.admin import NewTopic
 from kafka.errors import TopicAlreadyExistsError
 
+from ratchet.airflow.replay_starter import REPLAYS_DAG
 from ratchet.dev.stack import CHECKOUT, SERVERS, Stack
 from ratchet.operate.migrate import migrate
 from ratchet.spec.loading import load_pipelines
@@ -68,10 +69,12 @@ def _bundles() -> list[dict[str, Any]]:
 
 
 def _pause_maintenance(stack: Stack, holds: Path) -> None:
-    """It starts runs by itself; the tests that want that say so."""
+    """It and the DAG for queued replays start runs by themselves; the tests that want that say so."""
     with Line("warm", stack.ledger_url, stack.kafka, stack.airflow_url, holds) as line:
         line.find_dag(MAINTENANCE)
         line.rest()
+        line.find_dag(REPLAYS_DAG)
+        line.pause(True, REPLAYS_DAG)
 
 
 def line_of(whole: tuple[Stack, Path], name: str, pipelines: str = PIPELINES) -> Iterator[Line]:

@@ -81,7 +81,7 @@ def test_each_spec_is_a_dag_and_no_client_library_is_imported(tmp_path):
     assert done.returncode == 0, done.stderr
     said = json.loads(done.stdout.splitlines()[-1])
     specs = {p.stem for p in (ROOT / "include" / "pipelines").glob("*.py")} - {"__init__"}
-    assert set(said["dags"]) == {*specs, "ratchet_maintenance"} and said["clients"] == []
+    assert set(said["dags"]) == {*specs, "ratchet_maintenance", "ratchet-replays"} and said["clients"] == []
 
 
 @pytest.mark.all
@@ -96,7 +96,7 @@ def test_a_broken_spec_names_module_and_field_and_hides_no_other(tmp_path):
     (package / "same_table.py").write_text(good.replace('name="flights"', 'name="again"', 1))
     broken = parse("mine", tmp_path)
     dags = json.loads(broken.stdout.splitlines()[-1])["dags"]
-    assert dags == ["flights", "ratchet_broken_specs", "ratchet_maintenance"], broken.stderr
+    assert dags == ["flights", "ratchet-replays", "ratchet_broken_specs", "ratchet_maintenance"], broken.stderr
     assert "mine.bad_field: Pipeline.max_in_flight: " in broken.stderr
     assert "mine.bad_syntax: cannot be imported: SyntaxError" in broken.stderr
     assert "mine.same_table: Pipeline.sinks: table 'flights' belongs to pipeline 'flights'" in broken.stderr
@@ -119,7 +119,7 @@ def test_the_tasks_and_what_follows_what(dag):
 
 def test_the_dag_is_admitted_by_the_ledger_and_not_by_airflow(dag):
     assert dag.max_active_runs == SPEC.max_in_flight + 2
-    assert not dag.catchup and dag.tags == {"ratchet", "shop"} and dag.schedule == "*/5 * * * *"
+    assert not dag.catchup and dag.tags == {"ratchet", "shop"} and dag.timetable.summary == "*/5 * * * *"
     for task in dag.tasks:
         assert not task.depends_on_past and task.max_active_tis_per_dag is None and task.pool == "default_pool"
 
@@ -402,7 +402,12 @@ print(*sorted(name for name in sys.modules if name in ("kafka", "pyspark", "psyc
 @pytest.mark.parametrize(
     ("wanted", "dags", "specs"),
     [
-        (None, {"aircraft", "flights", "ratchet_maintenance"}, ["pipelines.aircraft", "pipelines.flights"]),
+        (
+            None,
+            {"aircraft", "flights", "ratchet_maintenance", "ratchet-replays"},
+            ["pipelines.aircraft", "pipelines.flights"],
+        ),
+        ("ratchet-replays", {"ratchet-replays"}, []),
         ("flights", {"flights"}, ["pipelines.flights"]),
         ("ratchet_maintenance", {"ratchet_maintenance"}, []),
     ],

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
     from ratchet.ledger.connection import Ledger
     from ratchet.protocol.begin import KafkaOffsets
+    from ratchet.protocol.planning.follow_up_runs import AskedRevision
     from ratchet.source.interval import IntervalEnd
     from ratchet.source.offsets import KnownLogs, TopicOffsets
     from ratchet.spec.pipeline import Pipeline
@@ -50,11 +51,9 @@ def start_another(
         if wanted is None:
             return
         # The replay queue gets its own run, or a busy topic would starve it. Every task derives the same id.
-        if replay := wanted if isinstance(wanted, AskedRevision) else asked_revision(ledger, spec):
-            run_id = run_id_for(REPLAY, replay.txid, Run(spec.name, replay.entry))
-            log.info(f"Starting run {run_id}: {replay.message}")
-            if start_run(spec.name, run_id, replay.message) and wanted is replay:
-                return
+        replay = wanted if isinstance(wanted, AskedRevision) else asked_revision(ledger, spec)
+        if replay and start_replay(spec, replay) and wanted is replay:
+            return
         if isinstance(wanted, WaitingRecords) and (slices := waiting_slices(spec.name)):
             log.info(
                 f"No follow-up run yet, with {counted(slices, 'slice')} waiting for a worker slot: {wanted.message}"
@@ -79,6 +78,13 @@ def start_another(
         log.warning(
             f"Could not check for remaining work or start a follow-up run; the maintenance DAG will retry: {error}"
         )
+
+
+def start_replay(spec: Pipeline, replay: AskedRevision) -> bool:
+    """Start the run for an entry of the queue. Returns False if it has had one."""
+    run_id = run_id_for(REPLAY, replay.txid, Run(spec.name, replay.entry))
+    get_logger().info(f"Starting run {run_id}: {replay.message}")
+    return start_run(spec.name, run_id, replay.message)
 
 
 def offsets_of(

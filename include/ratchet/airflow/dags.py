@@ -13,6 +13,7 @@ from ratchet.airflow.closing import periods_dag
 from ratchet.airflow.factory import make_dag
 from ratchet.airflow.maintenance import maintenance_dag
 from ratchet.airflow.optimize import optimize_dag
+from ratchet.airflow.replay_starter import REPLAYS_DAG, replays_dag
 from ratchet.airflow.run import START
 from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
 from ratchet.operate.project.spec_errors import SpecErrors
@@ -25,7 +26,7 @@ BROKEN_SPECS = "ratchet_broken_specs"
 
 
 def create_dags() -> dict[str, DAG]:
-    """Return a DAG for each pipeline, maintenance, and any lake upkeep or periods, by id. No server is contacted.
+    """Return a DAG for each pipeline, and those that serve all pipelines, by id. No server is contacted.
 
     An import error would remove all of the file's DAGs, so invalid specs are reported by a failing DAG,
     `ratchet_broken_specs`, which exists only while there are any. A running task builds only its own DAG.
@@ -35,7 +36,12 @@ def create_dags() -> dict[str, DAG]:
         specs, problems = read_specs()
         return {BROKEN_SPECS: _broken_specs_dag(problems + _build(specs)[1])}
     if wanted:
-        build = {MAINTENANCE_DAG: _maintenance_dag, OPTIMIZE_DAG: optimize_dag, PERIODS_DAG: periods_dag}.get(wanted)
+        build = {
+            MAINTENANCE_DAG: _maintenance_dag,
+            OPTIMIZE_DAG: optimize_dag,
+            PERIODS_DAG: periods_dag,
+            REPLAYS_DAG: replays_dag,
+        }.get(wanted)
         return {wanted: build() if build else make_dag(load_pipeline(wanted))}
     specs, problems = read_specs()
     dags, rejections = _build(specs)
@@ -44,6 +50,7 @@ def create_dags() -> dict[str, DAG]:
     if any(spec.close for spec in specs.values()):
         dags[PERIODS_DAG] = periods_dag()
     dags[MAINTENANCE_DAG] = _maintenance_dag()
+    dags[REPLAYS_DAG] = replays_dag(specs.values())
     if problems or rejections:
         dags[BROKEN_SPECS] = _broken_specs_dag(problems + rejections)
     return dags

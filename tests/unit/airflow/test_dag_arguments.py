@@ -194,7 +194,9 @@ def test_a_name_that_cannot_be_imported_is_found_and_hides_no_other_pipeline(tmp
         "sys.exit(found['ratchet_broken_specs'].get_task('report').report)\n"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60)
-    assert done.stdout.splitlines()[-1] == "['good', 'ratchet_broken_specs', 'ratchet_maintenance']", done.stderr
+    assert (
+        done.stdout.splitlines()[-1] == "['good', 'ratchet-replays', 'ratchet_broken_specs', 'ratchet_maintenance']"
+    ), done.stderr
     assert "late: Pipeline.airflow.deadline: 'nowhere:late' cannot be imported: ModuleNotFoundError" in done.stderr
     assert "silent: Pipeline.on_halt: 'nowhere:page' cannot be imported: ModuleNotFoundError" in done.stderr
 

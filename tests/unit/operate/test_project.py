@@ -73,7 +73,7 @@ def test_init_creates_a_project_beside_unrelated_packages(write, tmp_path, impor
     assert load_pipelines()["refunds"].load_transform().__module__ == "ratchet_jobs.refunds"
     assert (tmp_path / "dags/jobs/orders.py").read_text() == "# mine"
     dags = {name: dag for name, dag in runpy.run_path("dags/ratchet_dags.py").items() if hasattr(dag, "dag_id")}
-    assert set(dags) == {"orders", "refunds", "ratchet_maintenance"}
+    assert set(dags) == {"orders", "refunds", "ratchet_maintenance", "ratchet-replays"}
     assert dags["ratchet_maintenance"].is_paused_upon_creation is False
 
 
