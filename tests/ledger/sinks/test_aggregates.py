@@ -308,6 +308,15 @@ def test_average_of_records_in_migrations(sandbox):
     assert rows(box, columns="cost_avg, cost_count") == [(1.25, 4)] and box.verify() == []
 
 
+@slow
+def test_average_is_not_added_to_the_deltas_of_a_dropped_table(sandbox):
+    box = sandbox(of_records(totals(of="records")))
+    box.commit([sale("a", "x", 10)])
+    box.query("drop table totals")
+    with pytest.raises(NotMigrated, match="amount_avg, amount_count would cover only later"):
+        migrate(box.url, [of_records(totals(of="records", avg=AMOUNT))], accept_partial=True)
+
+
 def test_python_divides_as_postgresql_does(postgres):
     random = Random(1)
     totals = [

@@ -25,7 +25,10 @@ def problems(conn: Connection, spec: Pipeline, *, accept_partial: bool) -> Itera
         # An average would divide the sum of all transactions by the count of the later ones.
         averages = [name for name in sink.names_of("avg") if name in added]
         is_wrong = any(f"{name.removesuffix('avg')}sum" not in added for name in averages)
-        if not (is_wrong or (added and not accept_partial)) or not catalog.has_rows(conn, sink.table):
+        if not (is_wrong or (added and not accept_partial)):
+            continue
+        # The migration rebuilds a dropped table from its deltas.
+        if not catalog.has_rows(conn, sink.table if catalog.kind_of(conn, *sink.table) else sink.home):
             continue
         alternative = (
             " If earlier records have no such values, or nobody reads the column before that replay, run "
