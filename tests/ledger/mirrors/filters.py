@@ -137,3 +137,11 @@ def packed(records: pa.Table):
 
 def by_topic(records: pa.Table):
     return {"orders": records.filter(pc.equal(records["topic"], "orders"))}
+
+
+def selected(records):
+    return {"orders": records.select("id", "status", "amount")}
+
+
+def selected_by_alias(records):
+    return {"orders": records.alias("o").select("o.id", "o.status", "o.amount")}

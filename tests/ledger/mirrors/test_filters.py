@@ -89,6 +89,14 @@ def test_dropped_changes_delete_their_keys(transform):
     assert amounts(run(spec_of(transform), HISTORY)["orders"]) == {3: 30}
 
 
+@pytest.mark.parametrize("transform", in_spark("selected", "selected_by_alias"))
+def test_select_without_the_flag_keeps_deletions(sandbox, transform):
+    box = sandbox(spec_of(transform))
+    box.commit(HISTORY[:3])
+    box.commit(HISTORY[3:])
+    assert amounts(box.query("table orders")) == {1: 10, 3: 30} and box.query("table total")[0]["amount_sum"] == 40
+
+
 @pytest.mark.parametrize("transform", ["archive", *in_spark("not _deleted and status = 'open'", "archive_frames")])
 def test_archive_deletes_nothing(transform):
     assert amounts(run(spec_of(transform), HISTORY)["orders"]) == {1: 10, 2: 20, 3: 30}
