@@ -69,14 +69,15 @@ def follow_imports(modules: Iterable[str], accepts: Callable[[str], bool], known
 
 def local_modules(module: str) -> set[str]:
     """A module and all that it imports, directly or not, from its own package and from code that is not installed."""
-    own, known = module.partition(".")[0], Found()
+    known = Found()
+    return follow_imports([module], lambda name: local_file(name, module, known) is not None, known)
 
-    def is_local(name: str) -> bool:
-        top = name.partition(".")[0]
-        file = None if top in PROVIDED else _file(name, known)
-        return file is not None and (top == own or not is_installed(file))
 
-    return follow_imports([module], is_local, known)
+def local_file(name: str, module: str, known: Found | None = None) -> Path | None:
+    """Return the file of `name` if it is in the package of `module`, or is not installed."""
+    top = name.partition(".")[0]
+    file = None if top in PROVIDED else _file(name, Found() if known is None else known)
+    return file if file and (top == module.partition(".")[0] or not is_installed(file)) else None
 
 
 def imports_hash(modules: Sequence[str]) -> str:
@@ -163,10 +164,15 @@ def _imports(source: bytes, package: str) -> frozenset[str]:
         if isinstance(node, ast.Import):
             names |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom):
-            above = package.rsplit(".", node.level - 1)[0] if node.level else ""
-            whole = ".".join(filter(None, (above, node.module)))
+            whole = imported_module(node, package)
             names |= {whole} | {f"{whole}.{alias.name}" for alias in node.names}
     return frozenset(names)
+
+
+def imported_module(node: ast.ImportFrom, package: str) -> str:
+    """Return the absolute name of the module from which a statement in `package` imports."""
+    above = package.rsplit(".", node.level - 1)[0] if node.level else ""
+    return ".".join(filter(None, (above, node.module)))
 
 
 def _with_parents(module: str) -> Iterator[str]:

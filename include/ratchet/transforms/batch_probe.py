@@ -17,14 +17,16 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.errors import BatchDependent, TransformError
+from ratchet.spec import code
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-from ratchet.transforms.earlier_clock import with_earlier_clock
+from ratchet.transforms.other_clock import with_other_clocks
 from ratchet.transforms.positions import Position, is_at, positions_of
 
 Function = Callable[..., Any]
 Tables = Mapping[str, pa.Table]
 _SAMPLE, _SINGLES = 16, 3
 _POSITION = ["_partition", "_offset"]
+_FILLERS = {"_key": b"0", "_headers": []}
 _TOLERANCE = 1e-5
 """Numeric libraries round differently by batch size, some in single precision."""
 
@@ -73,19 +75,42 @@ class BatchProbe:
         The sample may well share the batch's minimum or maximum, which a single record rarely does.
         """
         first, singles = _samples(records, outputs, null_columns)
-        sample, earlier = records.filter(is_at(records, first)), with_earlier_clock(self.function)
-        padded = _between_copies(sample, records.num_rows)
+        sample = records.filter(is_at(records, first))
         # A transform may reject a batch with duplicates, and then nothing is committed.
-        attempts = dict.fromkeys([earlier, self.function], padded)
-        self._compare(records, outputs, first, [*attempts.items(), (self.function, sample)])
+        self._compare(records, outputs, first, self.function, _between_copies(sample, records.num_rows), sample)
         for position in singles if records.num_rows > 1 else ():
-            self._compare(records, outputs, {position}, [(self.function, records.filter(is_at(records, {position})))])
+            self._compare(records, outputs, {position}, self.function, records.filter(is_at(records, {position})))
+        for function in with_other_clocks(str(self.spec.transform)):
+            self._compare(records, outputs, first, function, sample)
+        self._check_null_metadata(sample)
+
+    def _check_null_metadata(self, sample: pa.Table) -> None:
+        """Refuse a `dropna()` that sees the metadata. Unlike a filter, it also reacts to columns that no code names."""
+        module = str(self.spec.transform).partition(":")[0]
+        if not code.mentions(module, "drop_?(?:na|nulls?)"):
+            return
+        unnamed = [name for name in (*_FILLERS, "_timestamp", "_record") if not code.mentions(module, name)]
+        try:
+            sinks = self._sinks_with_rows(_with_metadata(sample, nulls=()))
+            for nulls in (_FILLERS, unnamed):
+                sinks = sinks and sinks - self._sinks_with_rows(_with_metadata(sample, nulls))
+        except TransformError:
+            return
+        if sinks:
+            raise TransformError(
+                f"{self.spec.name}: sink {min(sinks)!r}: {self.spec.transform} drops every record without a Kafka key "
+                "or headers, because dropna or drop_null also sees the metadata columns. Name the columns that must "
+                'not be null, as in dropna(subset=["amount"]) or filter(pc.field("amount").is_valid()).'
+            )
+
+    def _sinks_with_rows(self, records: pa.Table) -> set[str]:
+        return {name for name, rows in self.apply(self.function, records).items() if rows.num_rows} - {DEAD_LETTERS}
 
     def _compare(
-        self, records: pa.Table, outputs: Tables, positions: set[Position], attempts: list[tuple[Function, pa.Table]]
+        self, records: pa.Table, outputs: Tables, positions: set[Position], function: Function, *batches: pa.Table
     ) -> None:
-        """Compare the outputs with those of the first attempt that succeeds."""
-        for function, batch in attempts:
+        """Compare the outputs with those for the first of the batches on which the function succeeds."""
+        for batch in batches:
             with suppress(TransformError):
                 probed = self.apply(function, batch)
                 break
@@ -139,6 +164,18 @@ def _between_copies(sample: pa.Table, batch_size: int) -> pa.Table:
     span, steps = int(np.ptp(offsets)) + 1, (-1, 0, 1, 2) if 3 * sample.num_rows == batch_size else (-1, 0, 1)
     copies = (sample.set_column(index, sample.field(index), pa.array(offsets + step * span)) for step in steps)
     return pa.concat_tables(copies).combine_chunks()
+
+
+def _with_metadata(records: pa.Table, nulls: Collection[str]) -> pa.Table:
+    """Give each record a key and headers, and then clear the columns in `nulls`."""
+    for name in {*_FILLERS, *nulls}:
+        index, values = records.schema.get_field_index(name), records[name]
+        if name in nulls:
+            values = pa.nulls(len(values), values.type)
+        else:
+            values = pa.array([_FILLERS[name] if each is None else each for each in values.to_pylist()], values.type)
+        records = records.set_column(index, name, values)
+    return records
 
 
 def _difference(first: Tables, second: Tables, positions: Collection[Position]) -> _Difference | None:

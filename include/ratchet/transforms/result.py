@@ -78,6 +78,15 @@ def lost_column(spec: Pipeline, sink: str, hidden: str) -> TransformError:
     )
 
 
+def repeated_record(sink: str, partition: int, offset: int) -> TransformError:
+    """Return the error for a record that matches several rows of reference data."""
+    return TransformError(
+        f"sink {sink!r}: a join repeats the record at partition {partition}, offset {offset}. Remove the duplicate "
+        "keys from the reference data. If a record should give several rows, return a different _n for each, such as "
+        "the reference row's number or the index of the exploded element."
+    )
+
+
 def missing_column(spec: Pipeline, sink: str, column: Column, returned: Iterable[str]) -> TransformError:
     """The error of a result without a declared column."""
     names = ", ".join(name for name in returned if not name.startswith("_"))

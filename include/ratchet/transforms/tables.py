@@ -33,6 +33,7 @@ from ratchet.transforms.result import (
     raised,
 )
 from ratchet.transforms.table_deletions import TableDeletions
+from ratchet.transforms.table_joins import check_joins
 from ratchet.transforms.table_streams import TableStreams
 from ratchet.values.arrow import arrow_type, repeated
 from ratchet.values.endpoint import Endpoint
@@ -101,6 +102,8 @@ class TableTransform:
         given = {sink.name: self._rows(sink, result[sink.name]) for sink in declared}
         if DEAD_LETTERS in result and result[DEAD_LETTERS].num_rows:
             given[DEAD_LETTERS] = self._rows(letters, _letters(spec, result[DEAD_LETTERS], records, mask))
+        for sink in (each for each in declared if self._function and each.key_names):
+            check_joins(spec, self._probe, records, sink.name, given[sink.name])
         if self._function and self._probes and (probed := self._probed | Coverage.of(records)) != self._probed:
             null_columns = probed.null_columns - self._probed.null_columns
             BatchProbe(spec, self._function, self._sample_rows).check(records, given, null_columns)

@@ -85,7 +85,7 @@ def fill_forward_by_customer(table: pa.Table):
 
 
 @case("id bigint, amount double", "_txn_time")
-def keep_the_last_month_in_pandas(table: pa.Table):
+def keep_the_last_years_in_pandas(table: pa.Table):
     df = table.to_pandas()
-    recent = df[df["at"] > pd.Timestamp.now(tz="UTC") - pd.Timedelta(days=30)]
+    recent = df[df["at"] > pd.Timestamp.now(tz="UTC") - pd.Timedelta(days=20 * 365)]
     return {"out": pa.Table.from_pandas(recent, preserve_index=False)}

@@ -341,3 +341,11 @@ def pandas_udfs_on_null_integers(df):
 
     whole = F.col("amount").cast("bigint")
     return {"out": df.select("id", is_large(whole).alias("is_large"), root(whole).alias("root"))}
+
+
+@case("id bigint, tax double")
+def matches_summed_within_the_record(df):
+    taxes = df.sparkSession.createDataFrame(
+        [("us", 0.0625), ("us", 0.25), ("de", 0.125)], "country string, rate double"
+    )
+    return {"out": df.join(taxes, "country").groupBy(*RECORD, "id").agg(F.sum(df.amount * taxes.rate).alias("tax"))}

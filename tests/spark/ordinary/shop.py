@@ -60,10 +60,8 @@ def case(sink, refusal=None):
     """List a transform, with its sink or an Append's columns, and the words with which it must be refused."""
 
     def register(function):
-        assert function.__name__ not in CASES
-        CASES[function.__name__] = Case(
-            function, Append("out", columns=sink) if isinstance(sink, str) else sink, refusal
-        )
+        listed = Case(function, Append("out", columns=sink) if isinstance(sink, str) else sink, refusal)
+        assert CASES.setdefault(function.__name__, listed).function.__module__ == function.__module__
         return function
 
     return register

@@ -13,13 +13,13 @@ from ratchet.errors import TransformError
 from ratchet.testing import run
 from ratchet.testing.frames import local_session
 
-from . import more_right, more_wrong, right, wrong
+from . import more_right, more_wrong, python_code, right, wrong
 from .shop import CASES, COLUMNS, orders
 
 CLASSIC = "RATCHET_TEST_CLASSIC_SESSION"
 RIGHT = [name for name, case in CASES.items() if case.refusal is None]
 WRONG = [name for name, case in CASES.items() if case.refusal]
-assert right and wrong and more_right and more_wrong
+assert right and wrong and more_right and more_wrong and python_code
 
 pytestmark = pytest.mark.slow(except_first=True)
 

@@ -24,7 +24,7 @@ from ratchet.spark.query_plan import united
 from ratchet.spark.result import rows_of
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.transforms.batch_probe import BatchProbe, Coverage
-from ratchet.transforms.earlier_clock import with_earlier_clock
+from ratchet.transforms.other_clock import with_other_clocks
 
 _BATCH = 64
 _POSITION = ("_partition", "_offset")
@@ -61,7 +61,7 @@ class FrameTrial:
             conf.set(key, state)
 
     def _kind(self) -> str:
-        """Call the transform on records that fail when they are read, now and with an earlier clock."""
+        """Call the transform on records that fail when they are read, twice or with other clocks."""
         function = self._function
         rows = stand_in(self.records.sparkSession, StructType(good_fields(self.spec.source)), is_readable=False)
         rows = with_txn_time(rows, self.txn_time)
@@ -70,8 +70,8 @@ class FrameTrial:
                 first = function(rows)
                 if self.is_opaque:
                     return "opaque"
-                second = with_earlier_clock(function)(rows)
-                return _PLAIN if united(first.values()).sameSemantics(united(second.values())) else "opaque"
+                plan, others = united(first.values()), with_other_clocks(str(self.spec.transform)) or [function]
+                return _PLAIN if all(plan.sameSemantics(united(each(rows).values())) for each in others) else "opaque"
         except Exception:
             return _READS
 

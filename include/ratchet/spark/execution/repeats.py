@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator
 import pyarrow as pa
 from pyspark.sql import DataFrame
 
-from ratchet.errors import TransformError
 from ratchet.sinks.positions import PositionLog, first_repeat
 from ratchet.spark.version_check import checked
+from ratchet.transforms.result import repeated_record
 
 _POSITION = ("_partition", "_offset", "_n")
 
@@ -33,11 +33,7 @@ class Positions:
 def check_reports(sink: str, reports: Iterable[str]) -> None:
     """Raise TransformError if the tasks' reports have a position twice."""
     if position := first_repeat(map(b64decode, reports)):
-        raise TransformError(
-            f"sink {sink!r}: a join repeats the record at partition {position[0]}, offset {position[1]}. Remove the "
-            "duplicate keys from the reference data. If a record should give several rows, return a different _n for "
-            "each, such as the reference row's number or the index from posexplode."
-        )
+        raise repeated_record(sink, *position)
 
 
 def check_rows(sink: str, rows: DataFrame) -> None:
