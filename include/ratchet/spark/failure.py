@@ -176,7 +176,7 @@ def is_of_the_engine(error: Exception) -> bool:
     condition = error.getCondition() if isinstance(error, PySparkException) else None
     # Spark 4.0 reports a missing condition as an empty string.
     if not condition:
-        return not isinstance(error, _OF_THE_QUERY)
+        return not isinstance(error, _OF_THE_QUERY) and not re.search(r"Max iterations \(\d+\) reached", str(error))
     return condition.partition(".")[0] in _OF_THE_ENGINE
 
 

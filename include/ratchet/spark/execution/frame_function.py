@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
-from pyspark.errors import AnalysisException
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
@@ -99,10 +98,8 @@ class FrameFunction:
         if {"_partition", "_offset"} & {*missing} and name != DEAD_LETTERS and "_n" not in columns:
             missing.append("_n")
         for names in ([*missing, PATH], missing) if PATH in carried else (missing,):
-            with suppress(AnalysisException):
-                revealed = reveal(frame, names) if names else frame
-                if revealed.columns:
-                    return _Output(revealed, names)
+            if (revealed := reveal(frame, names) if names else frame) is not None:
+                return _Output(revealed, names)
         return _Output(frame, [])
 
     def _required(self, name: str) -> list[str]:

@@ -17,12 +17,12 @@ from typing import Any
 from uuid import uuid4
 
 import pyarrow as pa
-from pyspark.errors import AnalysisException
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 from pyspark.sql.types import IntegerType, StringType, StructType
 
 from ratchet import patches
+from ratchet.spark.failure import is_of_the_engine, is_sparks
 from ratchet.spark.plans.operations import MATCH
 from ratchet.spark.plans.tree import HIDDEN
 from ratchet.spark.tasks import is_connect
@@ -84,11 +84,8 @@ class Carrier:
 
     def _shown(self, frame: DataFrame) -> DataFrame | None:
         """Return the frame with its hidden columns as ordinary ones, or None if it is not made of records."""
-        try:
-            shown = reveal(frame, self.names, _SHOWN)
-            return None if shown.schema[f"{_SHOWN}_offset"].dataType == StringType() else shown
-        except AnalysisException:
-            return None
+        shown = reveal(frame, self.names, _SHOWN)
+        return None if shown is None or shown.schema[f"{_SHOWN}_offset"].dataType == StringType() else shown
 
     def _hidden_again(self, frame: DataFrame, *path: Column) -> DataFrame:
         values = {name: F.col(f"{_SHOWN}{name}") for name in self.names}
@@ -144,12 +141,19 @@ class Carrier:
         return result if "_offset" in frame.columns else self._hide(result, {"_offset": F.lit("")})
 
 
-def reveal(frame: DataFrame, names: Iterable[str], prefix: str = "") -> DataFrame:
-    """Add hidden columns to a frame. Its analysis fails with AnalysisException if it has lost them."""
+def reveal(frame: DataFrame, names: Iterable[str], prefix: str = "") -> DataFrame | None:
+    """Add hidden columns to a frame, or return None if it has lost them."""
     # A copy would otherwise inherit the mark of a hidden column.
     columns = (frame.metadataColumn(f"{HIDDEN}{name}").alias(f"{prefix}{name}", metadata={"": ""}) for name in names)
-    # With `drop`, a Connect server resolves the columns now. After a self-join it would use their outdated ids.
-    return frame.select("*", *columns).drop(HIDDEN)
+    try:
+        # With `drop`, a Connect server resolves the columns now. After a self-join it would use their outdated ids.
+        result = frame.select("*", *columns).drop(HIDDEN)
+        return result if result.columns else None
+    except Exception as error:
+        # After a cogroup, Spark 4.0 searches for the columns until it gives up, which is no AnalysisException.
+        if not is_sparks(error) or is_of_the_engine(error):
+            raise
+        return None
 
 
 @contextmanager

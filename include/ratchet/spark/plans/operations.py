@@ -182,7 +182,9 @@ class _Walk:
             raise Refusal(refusals.DEDUPLICATION)
         if self._is_local(rows, keys):
             return rows
-        if rows.keys is not None or not keys or {*keys} != {*columns}:
+        # Spark 4.0 also passes hidden columns through.
+        hidden = {number for name, number in ATTRIBUTE.findall(node.children[0].arguments) if name.startswith(HIDDEN)}
+        if rows.keys is not None or not keys or {*keys} - hidden != {*columns} - hidden:
             raise Refusal(refusals.DEDUPLICATION)
         return self._lookup(rows, keys)
 
