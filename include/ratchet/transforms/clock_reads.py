@@ -4,7 +4,6 @@ A symbol is a module's name and a global name, as in `jobs.orders.TODAY`.
 """
 
 from __future__ import annotations
-
 import __future__
 
 import ast
