@@ -6,23 +6,25 @@ A chunk is stored in its writer's database transaction and under its number, so 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Iterator, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from zlib import crc32
 
-from psycopg.types.json import Jsonb
 from sqlalchemy import ColumnElement, Connection, Executable, func, select
 
-from ratchet.ledger.connection import driver_of
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.schema import row_chunks
 from ratchet.ledger.work import ChunkSum, OffsetRange, SliceToken
 from ratchet.values.txids import Txids
 
+if TYPE_CHECKING:
+    import psycopg
+
 _c = row_chunks.c
 _INSERT = (
     "insert into ratchet.row_chunks (pipeline, txid, writer, number, sink, revision, ranges, measures, rows, checksum, "
-    "data) values (%s, %s, %s, %s, %s, %s, %s, %s, %s, %s, %b)"
+    "data) values (%s, %s, %s, %s, %s, %s, %s::jsonb, %s, %s, %s, %b)"
 )
 _DATA = "select data from ratchet.row_chunks where (pipeline, txid, writer, number) = (%s, %s, %s, %s)"
 
@@ -43,10 +45,10 @@ def store(
     chunk: Chunk,
 ) -> ChunkSum:
     """Insert a chunk in a writer's transaction. Raises psycopg's errors."""
-    bounds, stored = Jsonb([[r.partition, r.from_offset, r.until_offset] for r in ranges]), _sum(chunk)
+    bounds, stored = json.dumps([[r.partition, r.from_offset, r.until_offset] for r in ranges]), _sum(chunk)
     measures = chunk.measures and list(chunk.measures)
     values = token.pipeline, token.txid, writer, number, sink, token.revision, bounds, measures, *stored, chunk.data
-    driver_of(conn).execute(_INSERT, values)
+    _driver(conn).execute(_INSERT, values)
     return stored
 
 
@@ -81,7 +83,7 @@ def read(
     for row in conn.execute(query).all():
         if ranges is None or any(_overlaps(r, *each) for r in ranges for each in row.ranges):
             # SQLAlchemy would request hexadecimal text.
-            stored = driver_of(conn).execute(_DATA, (pipeline, txid, row.writer, row.number), binary=True).fetchone()
+            stored = _driver(conn).execute(_DATA, (pipeline, txid, row.writer, row.number), binary=True).fetchone()
             yield Chunk(row.rows, row.measures, stored[0]) if stored and crc32(stored[0]) == row.checksum else None
 
 
@@ -109,6 +111,13 @@ def discard(conn: Connection, pipeline: str, first: int, last: int, *, except_si
 
 def _delete(conn: Connection, pipeline: str, *conditions: ColumnElement[bool]) -> None:
     conn.execute(row_chunks.delete().where(_c.pipeline == pipeline, *conditions))
+
+
+def _driver(conn: Connection) -> psycopg.Connection[Any]:
+    # Reading a spec imports this module, and must not load psycopg.
+    from ratchet.ledger.connection import driver_of
+
+    return driver_of(conn)
 
 
 def _sum(chunk: Chunk) -> ChunkSum:

@@ -201,7 +201,7 @@ def test_clear_supersedes_a_release(line):
     line.is_whole()
     with pytest.raises(Refused, match="superseded by revision 2"):
         commit(line.ledger, SPEC, begun.claim)
-    for txid, make in ((2, revised), (3, second)):
+    for txid, make in ((3, second), (2, revised)):
         assert line.one(make).claim.txid == txid
         line.shows(txid, {2: revised, 3: released}[txid])
     line.is_whole()
