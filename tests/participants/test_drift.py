@@ -51,10 +51,10 @@ def test_drift_is_reported_until_it_is_resolved(sandbox, log):
     source = PIPELINE.source.model_copy(update={"value": Json(f"{COLUMNS}, {line}")})
     sinks = [Append("evolving_orders", columns=f"{COLUMNS}, coupon_code string")]
     box.deploy(PIPELINE.model_copy(update={"source": source, "sinks": sinks}))
-    box.replay(3)
+    box.replay(3, accept_loss=True)
     assert reported(box)[1] == [0, 1]
     box.commit([OLD | NEW])
-    box.replay(1)
+    box.replay(1, accept_loss=True)
     assert reported(box) == ([], [0, 0]) and box.verify() == []
 
 

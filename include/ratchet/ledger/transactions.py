@@ -32,7 +32,7 @@ from ratchet.ledger.schema import heads, pipelines, transactions
 from ratchet.ledger.states import UNFINISHED, State, predecessors
 from ratchet.ledger.work import name_of, turn_of
 
-_REPAIR = literal_column("'$.*.repair'::jsonpath")
+_REPAIR: ColumnElement[str] = literal_column("'$.*.repair'::jsonpath")
 
 
 def lock_pipeline(conn: Connection, pipeline: str) -> Line | None:

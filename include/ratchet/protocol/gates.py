@@ -95,7 +95,8 @@ def _partial(
     conn: Connection, spec: Pipeline, row: Transaction, votes: Sequence[Voted], written: Mapping[str, tuple[Sink, Rows]]
 ) -> Prepared:
     """Show only the new rows, and count those that stay."""
-    is_kept, new, before = ~delta.is_among(owners.replaced_by(conn, row)), {}, {}
+    is_kept = ~delta.is_among(owners.replaced_by(conn, row))
+    new, before = dict[str, tuple[Sink, Rows]](), dict[str, int]()
     for name, (sink, rows) in written.items():
         carried = dict(filter(None, (sinks[name].carried for _, _, sinks in votes)))
         before[name] = sum(carried.values())

@@ -363,7 +363,7 @@ def _selection_fault(conn: Connection, sink: Sink, rows: Rows, vote: Vote) -> st
         return None
     query = delta.select_rows(new, sink, "_partition", "_offset").where(~delta.is_among(vote.selected))
     other = conn.execute(query.limit(1)).first()
-    return other and f"partition {other[0]}, offset {other[1]} is not among the records being replayed"
+    return "partition {}, offset {} is not among the records being replayed".format(*other) if other else None
 
 
 def _release_fault(

@@ -62,7 +62,7 @@ def test_erase_needs_a_reason_and_confirmation(ledger, log, ratchet):
         "dead_letters": {},
         "cascaded": {},
         "topics": {},
-        **{name: [] for name in ("replays", "stale", "pending", "warnings", "problems")},
+        **{name: [] for name in ("replays", "whole", "pending", "warnings", "problems")},
         **{name: [] for name in ("unchecked", "effects", "unreplayable")},
         **{name: {} for name in ("remaining", "shared_keys", "reverted")},
         "row": None,

@@ -214,7 +214,10 @@ def test_erasure_after_a_changed_lookup(baskets):
 def test_retired_column_counts_as_a_change(baskets):
     box = baskets(SINKS[:1])
     box.deploy(declare([Append("lines", columns="id bigint, sold_at timestamp")]))
-    assert describe(box.preview(4).impact)[1:] == ["  2017-03-11: 1 changed", "  2017-03-13: 2 changed"]
+    assert describe(box.preview(4, accept_loss=True).impact)[1:] == [
+        "  2017-03-11: 1 changed",
+        "  2017-03-13: 2 changed",
+    ]
 
 
 @slow

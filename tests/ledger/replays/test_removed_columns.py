@@ -3,12 +3,13 @@
 from contextlib import ExitStack
 
 import pytest
-from sqlalchemy import column
 
 from ratchet import Append, Files
 from ratchet.errors import ReplayLoss
+from ratchet.ledger.times.time_range import ALL_TIME
 from ratchet.operate.replays.diff import differences
 from ratchet.protocol import removed_columns
+from ratchet.values.record_set import RecordSet
 from tests.ledger.erasure.sandbox import ErasingSandbox
 from tests.ledger.retention.sandbox import COLUMNS, ids_in, spec_of
 
@@ -51,9 +52,9 @@ def test_replay_needs_accept_loss(removed):
 def test_only_the_replaced_rows_count(removed):
     box = removed()
     with box.ledger.snapshot() as conn:
-        removed_columns.check(conn, box.spec, 1, column("_offset") == 1)
-        with pytest.raises(ReplayLoss):
-            removed_columns.check(conn, box.spec, 1, column("_offset") == 0)
+        removed_columns.check(conn, box.spec, 1, ALL_TIME, RecordSet({0: [1]}))
+        with pytest.raises(ReplayLoss, match="--from-time"):
+            removed_columns.check(conn, box.spec, 1, ALL_TIME, RecordSet({0: [0]}))
     box.erase_records(id=1)
     box.commit()
     assert box.ids("orders") == [2, 3] and not box.pending()

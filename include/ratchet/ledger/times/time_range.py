@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from zoneinfo import ZoneInfo
 
-from sqlalchemy.dialects.postgresql import MultiRange, Range
+from sqlalchemy.dialects.postgresql.ranges import MultiRange, Range
 
 END_OF_TIME = datetime(9999, 1, 1, tzinfo=UTC)
 

@@ -1,5 +1,8 @@
 """The versions of the keys that an erasure touches in an Upsert or a First."""
 
+# PyArrow has no type annotations.
+# pyright: reportUnknownMemberType=false, reportUnknownArgumentType=false, reportUnknownVariableType=false
+
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence

@@ -1,5 +1,8 @@
 """Compares the current code's rows with the committed ones, one transaction at a time."""
 
+# PyArrow has no type annotations.
+# pyright: reportUnknownMemberType=false, reportUnknownArgumentType=false, reportUnknownVariableType=false
+
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence

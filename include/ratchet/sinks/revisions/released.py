@@ -20,4 +20,4 @@ def encode_positions(conn: Connection, pipeline: str, txid: int, errors: str) ->
     """Return the compressed positions of the dead letters that a release is about to remove."""
     c = dead_letter_deltas.c
     query = select(c._partition, func.array_agg(c._offset)).where(*letters.taken(pipeline, txid, errors))
-    return RecordSet(dict(map(tuple, conn.execute(query.group_by(c._partition))))).encode()
+    return RecordSet({each[0]: each[1] for each in conn.execute(query.group_by(c._partition))}).encode()

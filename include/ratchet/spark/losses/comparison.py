@@ -48,9 +48,9 @@ class Comparisons:
         if len(self._groups) == 1:
             return self._groups[0][2].losses(records, opened)
         losses: list[Loss] = []
-        for *group, comparison in self._groups:
+        for selected, later, comparison in self._groups:
             own, rows, dead, empty = (
-                each.filter(owned(each, *group)) for each in (records, opened.rows, opened.dead, opened.empty)
+                each.filter(owned(each, selected, later)) for each in (records, opened.rows, opened.dead, opened.empty)
             )
             losses += comparison.losses(own, replace(opened, rows=rows, dead=dead, empty=empty)) if len(own) else []
         return losses
