@@ -31,7 +31,7 @@ def product(a: pd.Series, b: pd.Series) -> pd.Series:
 
 
 def udfs(records, name="udfs"):
-    rows = records.withColumn("v", product("v", factor("pipeline", "k"))).limit(1000)
+    rows = records.withColumn("v", product("v", factor("pipeline", "k")))
     return {f"{name}_rows": rows, f"{name}_sums": rows}
 
 
