@@ -102,6 +102,17 @@ class Fold:
             for sink, rows in make(partition, offset).items():
                 self._deltas[sink][txid] += [{**row, **place} for row in rows]
 
+    def correct(
+        self, spec: Pipeline, txid: int, positions: set[tuple[int, int]], make: Make, erased: Container
+    ) -> None:
+        """Replace the rows of these records, and remove those of the erased ones."""
+        sinks = (*(sink.name for sink in spec.sinks), DEAD_LETTERS)
+        before = {sink: self._deltas[sink].get(txid, []) for sink in sinks}
+        self.put(spec, txid, positions, make)
+        for sink, rows in before.items():
+            places = ((row, (row["_partition"], row["_offset"])) for row in rows)
+            self._deltas[sink][txid] += [row for row, at in places if at not in positions and at not in erased]
+
     def release(self, spec: Pipeline, txid: int, make: Make, errors: str = "") -> None:
         """A transaction's dead letters give way to what they give now; the rest of its delta stays."""
         letters = [row for row in self._deltas[DEAD_LETTERS][txid] if errors in row["error"]]

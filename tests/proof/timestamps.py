@@ -21,6 +21,10 @@ def timestamp(partition: int, offset: int) -> datetime:
     return midnight(day_of(partition, offset)) + offset % 2 * timedelta(days=1, milliseconds=-1)
 
 
+def is_within(periods: Iterable[tuple[datetime, datetime]], position: tuple[int, int]) -> bool:
+    return any(start <= timestamp(*position) < end for start, end in periods)
+
+
 def time_range(positions: Iterable[tuple[int, int]]) -> dict[str, datetime | None]:
     """Return a vote's fields."""
     times = [timestamp(*position) for position in positions]

@@ -12,7 +12,7 @@ from ratchet.ledger import requests
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.states import State
-from ratchet.ledger.times.time_range import Period
+from ratchet.ledger.times.time_range import Period, union
 from ratchet.operate.runs.outcome import Outcome, finish
 from ratchet.operate.runs.runner import Runner
 from ratchet.protocol.begin_result import Begun
@@ -56,6 +56,8 @@ class Start:
 @dataclass(kw_only=True)
 class BackfillRun(AirflowRun):
     day: int
+    days: tuple[int, ...]
+    """Those of all runs of its Backfill."""
     start: Start
     attempts: int = 0
 
@@ -63,7 +65,7 @@ class BackfillRun(AirflowRun):
 def create(schedule: Schedule, days: tuple[int, ...]) -> Step:
     """Create a run for each day, and return the tasks of the first."""
     start, first = Start.now(schedule), len(schedule.world.runs) + 1
-    runs = [BackfillRun(f"r{number}", day=day, start=start) for number, day in enumerate(days, first)]
+    runs = [BackfillRun(f"r{number}", day=day, days=days, start=start) for number, day in enumerate(days, first)]
     schedule.world.runs += runs
     return tasks(schedule, runs[0])
 
@@ -117,8 +119,8 @@ class _Attempt:
                 self._world.process_slice(ledger, self._spec, self._version, begun.claim, part.number)
 
         if (request := runner.request()) is None:
-            period = Period(midnight(self._run.day), midnight(self._run.day + 1))
-            request = runner.plan_period(period, self._start.seen.clock, load=True)
+            period, *others = (Period(midnight(day), midnight(day + 1)) for day in (self._run.day, *self._run.days))
+            request = runner.plan_period(period, self._start.seen.clock, load=True, others=union(others))
             runner.submit(request, "a backfill")
         if not request.serial and isinstance(begun := runner.begin(), Begun):
             process(begun)
@@ -159,6 +161,7 @@ class _Attempt:
             key
             for key, row in seen.transactions.items()
             if row.txid == txid and row.applied is not None and row.releases is None
+            if row.periods is None or any(each.lower <= midnight(self._run.day) < each.upper for each in row.periods)
             if row.code_hash == self._spec.code_hash and key not in self._undelivered
         }
         # A run may keep a result that is too old to be replayed. It compares the code only when it decides that.

@@ -66,11 +66,10 @@ def _check_erasures(old: Kept, seen: Seen) -> None:
 
 def check_finished(seen: Seen, keep_records: object) -> None:
     """Check the state after the faults have stopped and all work is done."""
-    kept, given_up = seen.kept, {txid for txid, row in seen.newest().items() if row.halted_at}
+    kept = seen.kept
     assert not kept.orphans, f"chunks with {kept.orphans} were never cleaned up"
-    # A gate can refuse an erasure's replay.
     pending = {row.txid for row in kept.erased.values() if row.is_pending}
-    assert not pending or pending & given_up, f"the erasure from {pending} never completes"
+    assert not pending, f"the erasure from {pending} never completes"
     if keep_records == "forever":
         retired, erased = max([kept.compacted, *seen.expired.values()]), {row.txid for row in kept.erased.values()}
         missing = {txid for txid, _ in kept.omitted if txid > retired} - erased - kept.records.keys()

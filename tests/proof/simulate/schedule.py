@@ -288,6 +288,8 @@ class Schedule:
                 self._count(f"records that a {error.split()[0]} cannot hold")
         self._count("transactions", self._theatre.watch.last.last_txid)
         self._count("releases", sum(row.releases is not None for row in self._theatre.watch.last.transactions.values()))
+        partial = [row for row in self._theatre.watch.last.transactions.values() if row.periods is not None]
+        self._theatre.counted.update("dated replays" if row.periods else "erasures" for row in partial if row.applied)
         self._count("revisions", len(self._theatre.watch.last.transactions) - self._theatre.watch.last.last_txid)
 
     def _finish_backfills(self) -> None:

@@ -20,6 +20,7 @@ from tests.proof.simulate.days import rejecting
 from tests.proof.simulate.logs import Names, of_line
 from tests.proof.simulate.seen import NOTHING, Seen
 from tests.proof.simulate.shapes import NAME, PASSES
+from tests.proof.timestamps import is_within
 
 MOVES = {
     State.OPEN: {State.PREPARED, State.ABORTED, State.VOIDED},
@@ -290,7 +291,14 @@ class Watch:
     def _is_fold(self, seen: Seen) -> None:
         """I1, I3, I5: every sink is the fold of what is committed, of its newest revision, and of nothing else."""
         applied = [
-            (row.txid, row.code_hash, row.releases, seen.kept.omitted[key], seen.closings.cutoffs[key])
+            (
+                row.txid,
+                row.code_hash,
+                row.releases,
+                _selected(seen, row, self._records),
+                seen.kept.omitted[key],
+                seen.closings.cutoffs[key],
+            )
             for key, row in sorted(seen.transactions.items())
             if row.applied is not None
         ]
@@ -304,10 +312,12 @@ class Watch:
     def _fold(self, seen: Seen, applied: list[tuple]) -> dict[str, list[tuple]]:
         fold = Fold(seen.names)
         # A revision replaces nothing in a sink that its spec has no more.
-        for txid, code, releases, erased, cutoff in applied:
+        for txid, code, releases, selected, erased, cutoff in applied:
             spec, version = OF_CODE[code]
             make = rejecting(of_line(make_of(spec, version), seen.names), cutoff)
-            if releases is None:
+            if selected is not None:
+                fold.correct(spec, txid, selected - erased, make, erased)
+            elif releases is None:
                 fold.put(spec, txid, set(self._records(seen.names, seen.ranges[txid])) - erased, make)
             else:
                 fold.release(spec, txid, make, releases)
@@ -320,7 +330,7 @@ class Watch:
     def _is_passed(self, seen: Seen, row: tuple) -> None:
         """Every gate of the spec by which a transaction was prepared has been asked, and would say yes."""
         spec, version = OF_CODE[row.code_hash]
-        asked = {gate.title for gate in spec.gates}
+        asked = {gate.title for gate in spec.gates if row.periods is None or row.periods}
         assert (set(row.verdict) if row.verdict else set()) == asked, f"{row.txid} was committed with {row.verdict}"
         # What a release has taken is not known any more.
         if row in self.last.transactions.values() or not asked or row.releases is not None:
@@ -329,9 +339,13 @@ class Watch:
         at = set(self._records(seen.names, seen.ranges[row.txid]))
         made: dict[str, list[dict]] = defaultdict(list)
         # Erased records give no rows, but a share of dead letters still counts them.
-        for place in at - seen.kept.omitted[row.txid, row.revision]:
+        selected = _selected(seen, row, self._records)
+        for place in (at if selected is None else selected) - seen.kept.omitted[row.txid, row.revision]:
             for sink, rows in make(*place).items():
                 made[sink] += rows
+        if selected is not None:
+            # A condition sees only the new rows, but a count is of the whole transaction.
+            made[DEAD_LETTERS] = [letter for letter in seen.contents[DEAD_LETTERS] if letter[3] == row.txid]
         for gate in asked:
             assert PASSES[gate](made, len(at)), f"{row.txid} was committed, and {gate} is not so"
 
@@ -391,6 +405,14 @@ class Watch:
             assert is_way, f"{of} went from {old.state} to {new.state}"
             if old.applied is not None:
                 assert new.applied == old.applied, f"{of} was applied twice"
+
+
+def _selected(seen: Seen, row: tuple, records: Records) -> set[tuple[int, int]] | None:
+    """Return the records that a dated replay or an erasure processes."""
+    if row.periods is None:
+        return None
+    periods = [(each.lower, each.upper) for each in row.periods]
+    return {at for at in records(seen.names, seen.ranges[row.txid]) if is_within(periods, at)}
 
 
 def _reachable(state: State) -> set[State]:

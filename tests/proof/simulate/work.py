@@ -3,31 +3,40 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
 
+import pyarrow as pa
 from sqlalchemy import Connection, select
 from sqlalchemy.exc import ProgrammingError
 
 from ratchet import Accumulate, First
 from ratchet.errors import Fenced, OutcomeUnknown
+from ratchet.ledger import row_chunks
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.fence import hold_try
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import events, slices
-from ratchet.ledger.work import SinkVote, SliceToken, SliceWork, Vote
+from ratchet.ledger.work import ChunkSum, SinkVote, SliceToken, SliceWork, Vote
+from ratchet.protocol.process import process_slice
 from ratchet.protocol.times import event_times
 from ratchet.protocol.votes import cast_vote
+from ratchet.sinks import chunks
 from ratchet.sinks.checksum import MODULUS, row_hash
+from ratchet.sinks.encoding.forms import written_schema
 from ratchet.sinks.lookup import sink_of
+from ratchet.sinks.types import POSITION
 from ratchet.sinks.writer import refusals_told
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.values.record_set import RecordSet
 from ratchet.values.time_spans import Spans, merged, to_micros
 from tests.ledger.staging import written
 from tests.proof.reference import Make, staged_rows, whole
 from tests.proof.simulate import keeping
 from tests.proof.simulate.days import event_time
 from tests.proof.simulate.shapes import NAME
-from tests.proof.timestamps import time_range
+from tests.proof.timestamps import is_within, time_range
 
 
 def failure(epoch: int, slice_number: int, try_number: int) -> str:
@@ -56,7 +65,11 @@ def process(
 
     A vote whose outcome is unknown is cast once more: what was done is found.
     """
-    vote = vote_on(ledger, spec, work, records, make, attempts)
+    job = partial(vote_on, ledger, spec, work, records, make, attempts)
+    if work.selection:
+        process_slice(ledger, spec, work, job)
+        return
+    vote = job()
     for _ in range(attempts):
         _cast(ledger, spec, work.token, vote)
 
@@ -80,8 +93,9 @@ def vote_on(
 ) -> Vote:
     """Write what the slice's records give, as Spark's tasks would, and say what is written."""
     kept = keeping.keep(ledger, work, records, attempts) if work.keeps else None
-    staged = staged_rows(spec, records, make)
-    sinks = {name: _write(ledger, spec, work, name, rows, attempts) for name, rows in staged.items()}
+    selected = _selected(work, records)
+    names = (*(sink.name for sink in spec.sinks if not sink.derived_from), DEAD_LETTERS)
+    sinks = {name: _write(ledger, spec, work, name, selected, make, attempts) for name in names}
     return Vote(
         records=len(records),
         ranges=work.ranges,
@@ -92,9 +106,16 @@ def vote_on(
         application_id="simulated",
         seconds={},
         kept=kept,
-        event_times=event_times.vote_of(None, (), spec.close, _period_spans(work, records) if spec.close else ()),
+        event_times=event_times.vote_of(None, (), spec.close, _period_spans(work, selected) if spec.close else ()),
+        selected=RecordSet.of(selected) if work.selection else None,
         **time_range(records),
     )
+
+
+def _selected(work: SliceWork, records: Sequence[tuple[int, int]]) -> Sequence[tuple[int, int]]:
+    if work.selection is None:
+        return records
+    return [at for at in records if is_within(((each.start, each.end) for each in work.selection.periods), at)]
 
 
 def _period_spans(work: SliceWork, records: Sequence[tuple[int, int]]) -> Spans:
@@ -138,9 +159,18 @@ def _checksum(columns: Sequence[Column], rows: list[dict]) -> int:
     return sum(row_hash(columns, [row.get(c.name) for c in columns]) for row in rows) % MODULUS
 
 
-def _write(ledger: Ledger, spec: Pipeline, work: SliceWork, name: str, rows: list[dict], attempts: int) -> SinkVote:
+def _write(
+    ledger: Ledger,
+    spec: Pipeline,
+    work: SliceWork,
+    name: str,
+    records: Sequence[tuple[int, int]],
+    make: Make,
+    attempts: int,
+) -> SinkVote:
     """One Spark task, run so many times; the last is the one that Spark accepts."""
-    said, token = SinkVote((), 0, 0), work.token
+    said, token, sink = SinkVote((), 0, 0), work.token, sink_of(spec, name)
+    rows = staged_rows(spec, records, make)[name]
     if not rows:
         return said
     for attempt in range(attempts):
@@ -151,7 +181,21 @@ def _write(ledger: Ledger, spec: Pipeline, work: SliceWork, name: str, rows: lis
                 except ProgrammingError as error:
                     # Of its own connection the writer hears it as PostgreSQL says it.
                     raise error.orig from error
+            if isinstance(sink, Accumulate):
+                where = token, work.ranges, name, said.writers[0], 0
+                said = replace(said, chunks=row_chunks.store(conn, *where, _chunk(sink, records, make)))
+            elif sink.key_columns:
+                # The delta has all rows, as if each had been flushed alone.
+                said = replace(said, chunks=ChunkSum())
             # The writer's own last statements, which keep late tries out.
             hold_try(conn, token)
-    # The simulation has no erasure that depends on a list of deletions, but one without the list can be refused.
-    return SinkVote(said.writers, said.rows, said.checksum, deletions=()) if "_deleted" in rows[0] else said
+    return said
+
+
+def _chunk(sink: Accumulate, records: Sequence[tuple[int, int]], make: Make) -> row_chunks.Chunk:
+    rows = [
+        {"k": row["k"], "a": row["a_sum"], "_partition": partition, "_offset": offset, "_n": 0}
+        for partition, offset in records
+        for row in make(partition, offset).get(sink.name, ())
+    ]
+    return chunks.split(sink, pa.Table.from_pylist(rows, written_schema((*sink.needed, *POSITION))))[1]

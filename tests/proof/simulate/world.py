@@ -228,7 +228,10 @@ class World:
         work = take_try(ledger, spec, claim, number)
         if isinstance(work, NothingToDo):
             return work.message
-        records = keeping.read(self.logs, work) if work.releases is None else records_of(ledger, work)
+        if work.releases is None:
+            records = [] if work.is_erasure else keeping.read(self.logs, work)
+        else:
+            records = records_of(ledger, work)
         make = screened(spec, work, records, of_line(unchecked_of(spec, version), work.topics.names))
         with errors_recorded(ledger, work.token):
             process(ledger, spec, work, records, make, attempts)
