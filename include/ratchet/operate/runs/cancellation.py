@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sqlalchemy import select
 
-from ratchet.ledger import schema
+from ratchet.ledger import requests, schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_pipeline
 from ratchet.ledger.work import Run
@@ -14,15 +14,15 @@ from ratchet.protocol.revisions import replays
 
 
 def cancel_replays(ledger: Ledger, run: Run) -> list[int]:
-    """Cancel the queued replays that only this run has requested, and return their txids. Started ones finish."""
+    """Take this run's dates out of the queue, and return the txids that nobody else needs. Started replays finish."""
     c, pipeline, cancelled = schema.replays.c, run.dag_id, list[int]()
-    own = select(c.txid).where(c.pipeline == pipeline, c.who == str(run), c.given_up.is_(None)).order_by(c.txid)
     with ledger.begin() as conn:
-        txids = conn.scalars(own).all()
+        request = requests.of_run(conn, pipeline, run)
+        is_own = (c.who == str(run)) | requests.among(c.txid, request.txids if request else ())
+        txids = conn.scalars(select(c.txid).where(c.pipeline == pipeline, is_own).distinct().order_by(c.txid)).all()
+    why = "its Backfill was cancelled"
     for part in batches(txids, STEP):
         with ledger.begin() as conn:
             lock_pipeline(conn, pipeline)
-            for txid in conn.scalars(own.where(c.txid.in_(part))).all():
-                why = "its Backfill was cancelled"
-                cancelled += replays.cancel_queued(conn, pipeline, txid, txid, str(run), why, only_own=True)
+            cancelled += [txid for txid in part if replays.withdraw(conn, pipeline, txid, str(run), why)]
     return cancelled

@@ -46,6 +46,8 @@ RELEASE = "release"
 """The history event for a requested release."""
 _PERIODS = "periods"
 """The entry of such an event with the requested dates."""
+_ENTRY, _WITHDRAWN = "entry", "withdrawn"
+"""Its entries with the id in the queue, and with the mark of a cancelled Backfill."""
 
 _IS_ERASURE = func.isempty(replays.c.periods, type_=Boolean).is_(True)
 _IS_WHOLE = replays.c.releases.is_(None) & replays.c.periods.is_(None)
@@ -73,12 +75,13 @@ def enqueue(
     With `periods`, the replay selects only their records, and without any period it is an erasure. With `releases`,
     queue a release of the dead letters whose errors contain that text. A transaction has at most one entry of each
     kind. Periods merge. A replay of all records absorbs them and a release, and a release of all dead letters replaces
-    a filtered one. Cancelling a Backfill cancels its runs' entries, so one that it shares names the other requester.
+    a filtered one. The history has each requester's dates, so that a cancelled Backfill can `withdraw` its own.
 
     The requester's code version is stored. No process can tell which of two versions is newer, so a run uses its own
     code and reports a difference. The caller holds the pipeline's lock and has checked that replays are possible.
     """
     added, c, kind = list[int](), replays.c, kind_of(releases, periods)
+    dates = {} if periods is None else {_PERIODS: [[p.start.isoformat(), p.end.isoformat()] for p in periods]}
     txids = sorted(txids, reverse=fills.is_newest_first(conn, spec))
     if kind != "erasure":
         adopt(conn, spec.name, txids, who, why)
@@ -90,23 +93,29 @@ def enqueue(
         existing, replay = entries.get((txid, kind)), entries.get((txid, "replay"))
         if kind == "release" and replay and replay.periods is None and replay.given_up is None:
             continue
-        if existing and existing.given_up is None:
+        if existing and existing.given_up is not None:
+            _remove(conn, existing)
+            existing = None
+        if existing:
             if (changes := _merged(existing, values)) is None:
+                known = _requesters(conn, existing)
+                if (periods or any(known.values())) and not covers(known.get(who, ()), periods):
+                    _record(conn, spec.name, txid, who, why, ASKED, **{_ENTRY: existing.id}, **dates)
                 continue
             values |= changes | ({"who": existing.who, "reason": existing.reason} if for_backfill else {})
-        else:
-            values |= {"given_up": None, "late": False, "fills_gaps": False}
         if kind == "replay" and values["periods"] is None and (release := entries.get((txid, "release"))):
-            values |= {"late": True} if release.late and release.given_up is None else {}
+            if release.given_up is None:
+                values |= {"late": True} if release.late else {}
+                values |= {"who": release.who, "reason": release.reason} if for_backfill else {}
             _remove(conn, release)
         values["periods"] = to_ranges(values["periods"])
         if existing:
-            conn.execute(update(replays).where(*_is(existing)).values(at=func.clock_timestamp(), **values))
+            statement = update(replays).where(*_is(existing)).values(at=func.clock_timestamp(), **values)
         else:
-            conn.execute(insert(replays), {"pipeline": spec.name, "txid": txid, **values})
+            statement = insert(replays).values(pipeline=spec.name, txid=txid, **values)
+        detail = {"code": spec.code_hash, _ENTRY: conn.scalar(statement.returning(c.id)), **dates}
         added.append(txid)
-        dates = {} if periods is None else {_PERIODS: [[p.start.isoformat(), p.end.isoformat()] for p in periods]}
-        _record(conn, spec.name, txid, who, why, ASKED if releases is None else RELEASE, code=spec.code_hash, **dates)
+        _record(conn, spec.name, txid, who, why, ASKED if releases is None else RELEASE, **detail)
     return sorted(added)
 
 
@@ -115,7 +124,7 @@ def _merged(entry: Replay, new: Mapping[str, Any]) -> dict[str, Any] | None:
     is_same_code = entry.code_hash == new["code_hash"]
     if new["releases"] not in (None, "", entry.releases):
         return None
-    periods = None if entry.periods is None or new["periods"] is None else union([*entry.periods, *new["periods"]])
+    periods = _joined([entry.periods, new["periods"]])
     # An accepted loss applies only to the code and the records that it was accepted for.
     earlier = entry.accept_loss and is_same_code and entry.releases == new["releases"]
     accepted = [each for each, flag in ((entry.periods, earlier), (new["periods"], new["accept_loss"])) if flag]
@@ -133,7 +142,46 @@ def last_requested(conn: Connection, pipeline: str, txid: int) -> Periods | None
     e = events.c
     query = select(e.detail[_PERIODS]).where(e.pipeline == pipeline, e.txid == txid, e.move == ASKED)
     dates = conn.scalar(query.where(e.detail.has_key("code")).order_by(e.id.desc()).limit(1))
+    return _parse(dates)
+
+
+def _parse(dates: Sequence[Sequence[str]] | None) -> Periods | None:
     return None if dates is None else tuple(Period(*map(datetime.fromisoformat, each)) for each in dates)
+
+
+def _requesters(conn: Connection, entry: Replay) -> dict[str, Periods | None]:
+    """Return the periods that each requester of an entry has asked for, unless it has withdrawn them."""
+    e, result = events.c, dict[str, Periods | None]()
+    own = e.pipeline == entry.pipeline, e.txid == entry.txid, e.move == ASKED, e.detail.contains({_ENTRY: entry.id})
+    for who, detail in conn.execute(select(e.who, e.detail).where(*own).order_by(e.id)):
+        earlier = result.pop(who, ())
+        if _WITHDRAWN not in detail:
+            result[who] = _joined([earlier, _parse(detail.get(_PERIODS))])
+    return result
+
+
+def _joined(requests: Collection[Periods | None]) -> Periods | None:
+    return None if None in requests else union(period for each in requests for period in each or ())
+
+
+def withdraw(conn: Connection, pipeline: str, txid: int, who: str, why: str) -> bool:
+    """Reduce a queued replay to the records that others have requested, and return whether that cancels it."""
+    c = replays.c
+    query = select(replays).where(*_is_waiting(pipeline), c.txid == txid, c.releases.is_(None), ~_IS_ERASURE)
+    if (entry := Replay.one_or_none(conn.execute(query))) is None:
+        return False
+    known = _requesters(conn, entry)
+    others = {name: periods for name, periods in known.items() if name != who}
+    # Otherwise it also stands for a release or a cleared run, which need all records.
+    if entry.who != who and not {who, entry.who} <= known.keys():
+        return False
+    if others:
+        values = {"periods": to_ranges(_joined(others.values())), "who": entry.who if entry.who != who else min(others)}
+        conn.execute(update(replays).where(*_is(entry)).values(values))
+    else:
+        _remove(conn, entry)
+    _record(conn, pipeline, txid, who, f"cancelled: {why}", ASKED, **{_ENTRY: entry.id, _WITHDRAWN: True})
+    return not others
 
 
 def adopt(conn: Connection, pipeline: str, txids: Sequence[int], who: str, why: str) -> None:
@@ -174,12 +222,10 @@ def fill_accepted_gaps(conn: Connection, pipeline: str, txids: Sequence[int]) ->
     conn.execute(update(transactions).where(*running).values(fills_gaps=True))
 
 
-def cancel_queued(
-    conn: Connection, pipeline: str, first: int, last: int, who: str, why: str, *, only_own: bool = False
-) -> list[int]:
+def cancel_queued(conn: Connection, pipeline: str, first: int, last: int, who: str, why: str) -> list[int]:
     """Cancel the queued entries of transactions `first` to `last`, and return their txids in order."""
     c = replays.c
-    conditions = (c.pipeline == pipeline, c.txid.between(first, last), *([c.who == who] if only_own else []))
+    conditions = c.pipeline == pipeline, c.txid.between(first, last)
     cancelled = sorted(set(conn.execute(delete(replays).where(*conditions).returning(c.txid)).scalars()))
     for txid in cancelled:
         _record(conn, pipeline, txid, who, f"cancelled: {why}")
