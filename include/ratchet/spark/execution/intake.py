@@ -34,7 +34,7 @@ from ratchet.spark.execution.event_times import date_zones
 from ratchet.spark.execution.kept_schemas import with_kept_schemas
 from ratchet.spark.execution.late import reject_late
 from ratchet.spark.execution.routing import reject_unrouted, split_by_topic
-from ratchet.spark.execution.selection import by_event_time, by_kafka_time, owned
+from ratchet.spark.execution.selection import by_event_time, by_kafka_time, has_rows, owned
 from ratchet.spark.execution.tally import Tally
 from ratchet.spark.losses.comparison import Comparisons
 from ratchet.spark.losses.dead_letters import DeadLetters
@@ -226,11 +226,11 @@ class Intake:
     ) -> Iterator[pa.RecordBatch]:
         """Yield the records whose time is in the periods, as the current format or their owner's reads it."""
         column, current = self.event_column, replace(self, replay=None)
-        earlier = [
-            (records, later, intake)
+        groups = (
+            (records, later, [current._as_read_by(each) or current for each in commits])
             for records, later, commits in by_owner(selection.owners)
-            for intake in filter(None, map(current._as_read_by, commits))
-        ]
+        )
+        earlier = [group for group in groups if any(each is not current for each in group[2])]
         for batch in batches:
             if column is None:
                 mask = by_kafka_time(batch, selection)
@@ -239,10 +239,15 @@ class Intake:
                 for piece in pieces:
                     tally.add_event_times(piece, column)
                 mask = by_event_time(batch, pieces, column, selection.periods)
-                for records, later, intake in earlier:
-                    if (is_own := owned(batch, records, later) & ~mask).any():
-                        own = batch.filter(is_own)
-                        mask[is_own] = by_event_time(own, intake.decode(iter([own])), column, selection.periods)
+                for records, later, intakes in earlier:
+                    rest = owned(batch, records, later) & ~mask
+                    for number, intake in enumerate(intakes, 1):
+                        own = batch.filter(rest)
+                        decoded = list(intake.decode(iter([own]))) if len(own) else []
+                        # A record that a commit could not decode belongs to the next release, if there is one.
+                        is_owner = has_rows(own, decoded) | (number == len(intakes))
+                        mask[rest] = is_owner & by_event_time(own, decoded, column, selection.periods)
+                        rest[rest.copy()] = ~is_owner
             if len(chosen := batch.filter(mask & ~selection.erased.mask(batch))):
                 tally.selected |= RecordSet.of_rows(chosen)
                 yield chosen

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import timedelta
+from functools import reduce
+from operator import or_
 from zoneinfo import ZoneInfo
 
 import numpy as np
@@ -44,6 +46,10 @@ def by_event_time(records: pa.RecordBatch, decoded: Iterable[Opened], column: Ev
         is_dated |= RecordSet.of_rows(positions).mask(records)
         is_selected |= RecordSet.of_rows(positions.filter(is_inside)).mask(records)
     return np.where(is_dated, is_selected, _is_in(_micros(records["_timestamp"]), periods))
+
+
+def has_rows(records: pa.RecordBatch, decoded: Iterable[Opened]) -> Mask:
+    return reduce(or_, (RecordSet.of_rows(each.rows) for each in decoded if len(each.rows)), RecordSet()).mask(records)
 
 
 def owned(rows: pa.RecordBatch, records: RecordSet | None, later: RecordSet) -> Mask:
