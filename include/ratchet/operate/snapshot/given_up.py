@@ -16,7 +16,8 @@ from ratchet.protocol.revisions.eligibility import Eligibility, Reason, lasting_
 
 DISMISS = "dismiss"
 """The history event with which an operator accepts that a revision was given up."""
-_REPLAY_ADVICE = re.compile(r"\. [^.`]*`ratchet replay [^`]*`(, first with --dry-run)?")
+_REPLAY_ADVICE = re.compile(r"\. [^.`]*`ratchet replay [^`]*`( and `[^`]*`)*(, first with --dry-run)?")
+_PERIOD = re.compile(r"--from-time \S+ --to-time \S+")
 
 
 @dataclass(frozen=True)
@@ -42,9 +43,11 @@ def with_current_advice(entries: Sequence[GivenUp], eligibility: Eligibility) ->
             advice = f". It can no longer be replayed, because {refusal.reason.value}"
             yield replace(entry, reason=_REPLAY_ADVICE.sub(advice, entry.reason))
         elif entry.txid in outdated and not entry.is_release:
+            selections = _PERIOD.findall(entry.reason) or [f"--from {entry.txid}"]
+            commands = (f"`ratchet replay {eligibility.spec.name} {each} --reason …`" for each in selections)
             reason = (
                 f"{ReplayLoss.code}: it would have lost data. The code has changed since, so repeat it with "
-                f"`ratchet replay {eligibility.spec.name} --from {entry.txid} --reason …`"
+                f"{' and '.join(commands)}"
             )
             yield replace(entry, reason=reason)
         else:

@@ -11,6 +11,7 @@ from ratchet.protocol.revisions import partial
 from ratchet.protocol.revisions.applied import voted
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.sink_gaps import missing_txids
+from ratchet.sinks import retention
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Check, Voted
 from ratchet.spec.pipeline import Pipeline
@@ -19,8 +20,10 @@ from ratchet.spec.pipeline import Pipeline
 def verify_chunks(conn: Connection, spec: Pipeline, line: Line, since: int) -> list[Check]:
     """Return no check unless a transaction that can be revised has chunks."""
     faults, count, eligibility = Faults(), 0, Eligibility(conn, spec, line)
+    # An expiry deletes the chunks, also if its Append is removed later.
+    expired = retention.in_any_sink(conn, spec.name)
     for sink in (each for each in sinks_of(spec) if each.key_columns):
-        first = max(since, line.compacted_in([sink.table]) + 1)
+        first = max(since, line.compacted_in([sink.table]) + 1, expired + 1)
         results = {each.txid: each for each in voted(conn, spec.name, sink, first, line.head) if _has_chunks(each)}
         retired = eligibility.retired(list(results)) if results else {}
         stored = row_chunks.totals(conn, spec.name, sink.name, first, line.head) if results else {}

@@ -75,7 +75,8 @@ def carry(ledger: Ledger, spec: Pipeline, work: SliceWork, vote: Vote, opens: Op
 
 
 def _given_up(spec: Pipeline, work: SliceWork, sink: Sink, problem: str) -> NotRevisable:
-    remedy = partial.advice(spec, work.token.txid, sink, is_erasure=work.is_erasure)
+    # An erasure's records are gone by now, so a replay completes it. `--whole` would not foresee this obstacle.
+    remedy = partial.advice(spec, work.token.txid, sink, is_erasure=False)
     return NotRevisable(f"{spec.name}: {problem}; the previous result remains. {remedy}")
 
 

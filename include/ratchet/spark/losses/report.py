@@ -116,14 +116,15 @@ def _describe(work: SliceWork, losses: Sequence[Loss]) -> str:
     problems = "; ".join(f"{each.problem}, in {counted(each.records, 'record')} ({each.example})" for each in losses)
     remedies = ". ".join(dict.fromkeys(each.remedy for each in losses))
     if work.releases is None:
-        action, effect, command = "replaying", "replace the rows", f"replay {pipeline} --from {txid}"
-        if work.selection:
-            command = f"replay {pipeline} {as_options(work.selection.periods[0])}"
+        action, effect = "replaying", "replace the rows"
+        selections = map(as_options, work.selection.periods) if work.selection else [f"--from {txid}"]
+        commands = [f"replay {pipeline} {each}" for each in selections]
     else:
         selection = {"": "", LATE: " --late"}.get(work.releases, f" --error {shell_word(work.releases)}")
         action, effect = "releasing the dead letters of", "load them"
-        command = f"release {pipeline} --from {txid} --to {txid}{selection}"
-    accept = f"run `ratchet {command} --accept-loss --reason …`, first with --dry-run"
+        commands = [f"release {pipeline} --from {txid} --to {txid}{selection}"]
+    listed = " and ".join(f"`ratchet {each} --accept-loss --reason …`" for each in commands)
+    accept = f"run {listed}, first with --dry-run"
     if any(each.problem == UNKNOWN[0] for each in losses):
         return (
             f"{pipeline}: {action} transaction {txid} could lose data: {UNKNOWN[0]}, so the values cannot be compared. "

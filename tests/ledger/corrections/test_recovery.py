@@ -1,0 +1,55 @@
+"""Corrections that damage, retention or a loss of values gets in the way of."""
+
+import re
+from datetime import timedelta
+
+import pytest
+
+from ratchet import Append, Files
+from ratchet.errors import NotRevisable, ReplayLoss
+from ratchet.ledger.transactions import read_line
+from ratchet.operate.snapshot.given_up import GivenUp, with_current_advice
+from ratchet.protocol.revisions.eligibility import Eligibility
+from tests.ledger.corrections.shop import ANN, BOB, COLUMNS, SINKS, declare, order
+
+pytestmark = pytest.mark.slow
+
+ORDERS = [order(1, ANN, 1), order(2, BOB, 2)]
+
+
+def test_replay_completes_an_erasure_from_a_damaged_store(shop, tmp_path):
+    sink = Append("orders", columns=COLUMNS, into=Files(str(tmp_path / "orders"), format="json"))
+    box = shop(ORDERS, declare([sink]), deliver=True)
+    for path in (each for each in tmp_path.rglob("*.json*") if BOB in each.read_text()):
+        path.write_text(path.read_text().replace(BOB, "eve@example.org"))
+    box.erase_records(customer=ANN)
+    with pytest.raises(NotRevisable) as error:
+        box.commit()
+    (txid,) = re.findall(r"`ratchet replay shop --from (\d) --to \1 --reason …`", str(error.value))
+    box.replay(int(txid))
+    assert [row["customer"] for row in box.delivered("orders")] == [BOB] and box.verify() == []
+
+
+def test_verify_allows_for_the_chunks_that_an_expiry_deleted(shop):
+    box = shop(ORDERS, declare([Append("orders", columns=COLUMNS, keep=timedelta(microseconds=1)), SINKS[3]]))
+    box.maintain()
+    assert box.query("select * from ratchet.row_chunks") == []
+    box.deploy(declare([SINKS[3]]))
+    assert box.verify() == []
+
+
+def test_advice_for_a_stopped_replay_names_its_periods(shop):
+    box = shop([order(1, ANN, 1, cost=10), order(2, BOB, 2), order(3, BOB, 3)])
+    box.deploy(declare(columns="customer string, amount bigint from cost, at timestamp"))
+    box.ask(1)
+    box.ask(3)
+    with pytest.raises(ReplayLoss) as error:
+        box.commit()
+    box.deploy(declare(transform="convert_again"))
+    (stopped,) = box.query("select reason from ratchet.transactions where revision = 1")
+    with box.ledger.snapshot() as conn:
+        eligibility = Eligibility(conn, box.spec, read_line(conn, "shop"))
+        (later,) = with_current_advice([GivenUp(1, 1, stopped["reason"], False)], eligibility)
+    assert "The code has changed" in later.reason
+    for message in (str(error.value), later.reason):
+        assert re.findall(r"`ratchet replay shop --from-time 2025-03-(\d+)", message) == ["01", "03"]
