@@ -10,7 +10,7 @@ from datetime import date, timedelta
 from itertools import pairwise
 
 from .history import History, Snapshot
-from .reference import APPEND, ORDERED, ORDERS, REFUNDS, TOMBSTONE, UPSERT, Code, Row, kind_of, midnight, rank
+from .reference import APPEND, ORDERED, ORDERS, REFUNDS, TOMBSTONE, UPSERT, Code, kind_of, midnight, rank
 
 # Deleted keys
 
@@ -72,20 +72,11 @@ def check_erased(history: History, customer: str, before: Snapshot, now: Snapsho
         assert not is_own, f"the erasure is complete, but has copied record {offset} into the dead letters"
 
 
-def check_other_rows(history: History, before: Snapshot, now: Snapshot, announced: Collection[int]) -> None:
-    """Assert that an erasure has changed other rows only in the `announced` transactions, and cleared no value.
-
-    `check_rows` then ties the keyed sinks to the same records and code.
-    """
-    current = {row.offset: row for row in now.rows[APPEND]}
-    for row in (row for row in before.rows[APPEND] if row.offset not in history.erased):
-        new = current.get(row.offset, Row())
-        is_announced = history.txids[row.offset] in announced and not _cleared(row, new)
-        assert new == row or is_announced, f"the erasure changed another customer's {row} to {new}"
-
-
-def _cleared(old: Row, new: Row) -> set[str]:
-    return {name for name, a, b in zip(Row._fields, old, new, strict=True) if a is not None and b is None}
+def check_chunks(customer: str, chunks: Mapping[int, str], kept: Collection[int], copies: str) -> None:
+    """Assert that no decompressed row chunk has an erased customer, unless its transaction could not be searched."""
+    holders = {txid for txid, text in chunks.items() if repr(customer) in text}
+    assert holders.isdisjoint(kept), f"the erasure is complete, but the row chunks of {holders} have {customer}"
+    assert not holders or "chunk" in copies, f"the row chunks of {holders} are not among the copies: {copies}"
 
 
 # Backfills
@@ -95,11 +86,9 @@ def check_backfilled(history: History, code: Code, day: int, now: Snapshot) -> N
     """Assert that a day's rows equal those of a fresh load with the deployed code."""
     fresh = {offset: code for offset in history.processed if code.day_of(history.orders[offset]) == day}
     shown = {row.offset: code for row in now.rows[APPEND] if row.day == midnight(day).date()}
-    txids = {history.txids[offset] for offset in fresh.keys() - history.erased if history.is_loaded(offset)}
-    gaps = {sink: gap - txids | now.accepted[sink] for sink, gap in now.gaps.items()}
     codes = history.processed | fresh | shown
     codes = {offset: each for offset, each in codes.items() if offset not in history.erased or offset not in fresh}
-    _compare(history, codes, replace(now, gaps=gaps), f"a fresh load of day {day} after a green Backfill")
+    _compare(history, codes, now, f"a fresh load of day {day} after a green Backfill")
 
 
 def check_dates(note: Sequence[str], snapshots: Sequence[Snapshot]) -> int:
@@ -130,9 +119,9 @@ def check_no_loss(history: History, txid: int, code: Code, *, is_release: bool) 
     """Assert that a revision, which `history` does not have yet, drops no record or customer without consent."""
     if (txid, replace(code, rate=1)) in history.accepted_losses:
         return
-    for offset in (history.offsets_of(txid) & history.processed.keys()) - history.erased - history.late:
+    for offset in (history.selected(txid, code, is_release=is_release) & history.processed.keys()) - history.late:
         order, earlier = history.orders[offset], history.processed[offset]
-        if order.topic == REFUNDS or (is_release and history.is_loaded(offset)):
+        if order.topic == REFUNDS:
             continue
         assert code.decodes(order) or not earlier.decodes(order), f"a replay has rejected the loaded {order}"
         is_lost = code.decodes(order) and earlier.customer_of(order) and not code.customer_of(order)
@@ -149,21 +138,34 @@ def check_rows(history: History, now: Snapshot) -> None:
     assert different <= history.erased, f"the dead letters differ from the rejected records in {different}"
 
 
+def check_stale(history: History, code: Code, now: Snapshot) -> None:
+    """Assert that a transaction is stale if other code last processed one of its records, and not without cause."""
+    owners = {(history.txids[offset], history.versions[each]) for offset, each in history.processed.items()}
+    expected = {txid for txid, version in owners if version != history.versions[code]}
+    assert expected <= now.stale, f"transactions {expected - now.stale} have results of other code, but are not stale"
+    # The ledger does not know which records a release has processed.
+    unexplained = (now.stale & dict(owners).keys()).difference(expected, history.released, *now.gaps.values())
+    assert not unexplained, f"transactions {unexplained} are stale, but have only results of the current code"
+
+
 def check_complete(history: History, code: Code, now: Snapshot) -> None:
     """Assert that nothing is reported as missing, and that every sink equals a fresh load."""
     assert not any(now.gaps.values()), f"the sequence has no obstacle, but ends with the gaps {now.gaps}"
+    assert not now.stale, f"the sequence has no obstacle, but ends with the stale transactions {now.stale}"
     _compare(history, dict.fromkeys(history.processed.keys() - history.erased, code), now, "a fresh load")
 
 
 def _compare(history: History, codes: Mapping[int, Code], now: Snapshot, subject: str) -> None:
     for sink, rows in now.rows.items():
-        gap, stored = now.gaps[sink], rows
-        if kind_of(sink) in (APPEND, REFUNDS):
-            # A release adds some rows of a transaction that stays in the gap.
+        gap, stored, received = now.gaps[sink], rows, codes
+        if kind_of(sink) == APPEND:
+            gap, received = set(), {offset: code for offset, code in codes.items() if sink in code.sinks}
+        elif kind_of(sink) == REFUNDS:
+            # A release or a dated replay adds some rows of a transaction that stays in the gap.
             stored = Counter(row for row in rows.elements() if history.txids[row.offset] not in gap)
         elif sink in now.wrong | history.partly_filled:
             continue
-        expected = history.expected(sink, codes, gap)
+        expected = history.expected(sink, received, gap)
         differences = [f"  missing {row}" for row in expected - stored]
         differences += [f"  unexpected {row}" for row in stored - expected]
         assert not differences, "\n".join([f"{sink} differs from {subject}:", *differences])

@@ -6,29 +6,35 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
-from functools import partial
+from functools import partial, partialmethod
+from io import BytesIO
 from typing import Any, Self
 from unittest.mock import patch
 
 import psycopg
 import pyarrow as pa
+import pyarrow.parquet as pq
 from psycopg.rows import dict_row
 
+from ratchet import Condition
 from ratchet.errors import RatchetError, RecordsLost, ReplayLoss
-from ratchet.ledger.times.time_range import Period
+from ratchet.ledger.times.time_range import Period, union
 from ratchet.ledger.work import OffsetRange, Run, SliceWork
 from ratchet.operate.replays import time_scan
 from ratchet.operate.runs.outcome import Outcome, finish
 from ratchet.operate.runs.runner import Runner
 from ratchet.operate.snapshot import gaps
+from ratchet.operate.snapshot.versions import summaries
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
+from ratchet.sinks.port import Sink
+from ratchet.sinks.writer import Writer
 from ratchet.source.offsets import TopicOffsets
 from ratchet.testing import Endpoint, Sandbox, sandbox
 from tests.cursor_reader import CursorReaders
@@ -41,11 +47,14 @@ from .reference import ORDERS, REFUNDS, TOTALS, Code, Row, kind_of, midnight
 
 
 class Deployment(Sandbox):
-    """A sandbox that checks each commit. With `bulk`, small transactions take the paths of large ones."""
+    """A sandbox that checks each commit. With `bulk`, small transactions take the paths of large ones.
 
-    def __init__(self, server: str, code: Code, bulk: bool = False):
+    With `tiny_buffers`, writers flush after every two rows.
+    """
+
+    def __init__(self, server: str, code: Code, bulk: bool = False, tiny_buffers: bool = False):
         super().__init__(specs.pipeline(code, code), server, deliver=True)
-        self.code, self.history, self._bulk = code, History(), bulk
+        self.code, self.history, self._bulk, self._tiny_buffers = code, History(), bulk, tiny_buffers
         self.trace: list[str] = []
         self.compared: Counter[str] = Counter()
         self._cursors = CursorReaders(self.compared)
@@ -61,6 +70,9 @@ class Deployment(Sandbox):
             if self._bulk:
                 stack.enter_context(patch("ratchet.sinks.revisions.hidden.MIN_RECORDS", 0))
                 stack.enter_context(patch("ratchet.sinks.bulk_merge.MIN_ROWS", 1))
+            if self._tiny_buffers:
+                stack.enter_context(patch("ratchet.sinks.writer.BUFFER_BYTES", 0))
+                stack.enter_context(patch.object(Writer, "write", partialmethod(_write_in_pairs, Writer.write)))
             warehouse = stack.enter_context(sandbox._database(self._server))
             self._endpoints = {"warehouse": Endpoint(warehouse)}
             super().__enter__()
@@ -87,6 +99,14 @@ class Deployment(Sandbox):
         written = [sink for sink in code.sinks if kind_of(sink) not in (REFUNDS, TOTALS)]
         self.code, self._endpoints["rates"] = code, Endpoint("", extra={"rate": code.rate, "sinks": written})
         self.spec = self.spec.model_copy(update={"slice_records": 4, "max_records": 1000})
+        self._deployed, self.history.versions[code] = self.spec, self.spec.code_hash
+
+    @contextmanager
+    def failing_code(self) -> Iterator[None]:
+        """Let the transform and a gate raise errors."""
+        spec = self.spec.model_copy(update={"gates": [Condition("raises", "1 / (select 0) = 1")]})
+        with patch.object(self, "spec", spec), patch.dict(self._endpoints, rates=Endpoint("")):
+            yield
 
     # Kafka
 
@@ -127,10 +147,13 @@ class Deployment(Sandbox):
         commit(self._ledger, self.spec, begun.claim, self._open)
         self.observe()
 
-    def prepare(self) -> int:
+    def prepare(self) -> int | None:
         """Start a run that ends before its commit, and return its txid."""
         runner = self._runner()
-        self._process(begun := runner.begin())
+        if not isinstance(begun := runner.begin(), Begun):
+            return None
+        with suppress(ReplayLoss, RecordsLost):
+            self._process(begun)
         settle(self._ledger, self.spec, runner.run, succeeded=False, reason="the run was stopped")
         return begun.claim.txid
 
@@ -149,10 +172,20 @@ class Deployment(Sandbox):
                 errors.append(error)
             settle(self._ledger, self.spec, runner.run, succeeded=not reason, reason=reason)
 
-    def run_backfill(self, day: int) -> Outcome:
-        runner, period = self._runner(), Period(midnight(day), midnight(day + 1))
+    def scanned(self, day: int) -> Period:
+        period = Period(midnight(day), midnight(day + 1))
         time_scan.scan(self._ledger, self.spec, {}, period, lambda _: None)
-        runner.submit(runner.plan_period(period, None, load=True), "a backfill")
+        return period
+
+    def submit_backfill(self, days: Sequence[int]) -> list[Runner]:
+        """Create a Backfill's runs, each of which queues its replays."""
+        since, periods = self.select("select clock_timestamp() as now")[0]["now"], [*map(self.scanned, days)]
+        runners = [self._runner() for _ in days]
+        for runner, period in zip(runners, periods, strict=True):
+            runner.submit(runner.plan_period(period, since, load=True, others=union(periods)), "a backfill")
+        return runners
+
+    def run_backfill(self, runner: Runner) -> Outcome:
         with suppress(ReplayLoss, RecordsLost):
             if isinstance(begun := runner.begin(), Begun):
                 self._commit(begun)
@@ -163,21 +196,34 @@ class Deployment(Sandbox):
     # Reading
 
     def observe(self) -> None:
-        """Note the new commits, take a snapshot, and check it for deleted keys."""
+        """Note the new commits, take a snapshot, and compare it with the history."""
         query = "select txid, revision, releases from ratchet.transactions where state = 'COMMITTED'"
         for txid, revision, releases in map(dict.values, self.select(f"{query} order by committed_at")):
             if (txid, revision) not in self._commits:
                 self._commits.add((txid, revision))
+                if revision and releases is None and self.history.asked.days:
+                    selected = self.history.selected(txid, self.code, is_release=False)
+                    self.compared["partial replays"] += (
+                        set() < selected < self.history.offsets_of(txid) - self.history.erased
+                    )
                 assertions.check_no_loss(self.history, txid, self.code, is_release=releases is not None)
                 self.history.commit(txid, self.code, is_release=releases is not None)
         self.snapshots.append(self._snapshot())
         self._cursors.refresh(self._reader, self.code.sinks)
         self.history.partly_filled &= {sink for sink, gap in self.now.gaps.items() if gap}
         self.compared["deleted keys"] += bool(assertions.check_deleted_keys(self.history, self.now))
+        assertions.check_rows(self.history, self.now)
+        assertions.check_stale(self.history, self.code, self.now)
+
+    def row_chunks(self) -> dict[int, str]:
+        """Return each transaction's decompressed row chunks as text."""
+        rows = self.select("select txid, array_agg(data) as files from ratchet.row_chunks group by txid")
+        return {row["txid"]: str([pq.read_table(BytesIO(each)).to_pylist() for each in row["files"]]) for row in rows}
 
     def _snapshot(self) -> Snapshot:
         with self._ledger.snapshot() as conn:
             reports = [each for each in gaps.of_spec(conn, self.spec) if each.sink and not each.destination]
+            stale = summaries(conn, self._deployed, sorted(set(self.history.txids.values())), only_stale=True)
         missing, accepted = ({sink: set() for sink in self.code.sinks} for _ in range(2))
         for each in reports:
             txids = {txid for first, last in each.txids for txid in range(first, last + 1)}
@@ -192,6 +238,7 @@ class Deployment(Sandbox):
             gaps=missing,
             accepted=accepted,
             wrong={each.sink for each in reports if each.wrong},
+            stale=set(stale),
         )
 
     def _copy(self, sink: str) -> Counter[Row]:
@@ -199,3 +246,8 @@ class Deployment(Sandbox):
             return Counter(map(Row.of, self.warehouse.execute(f"select * from {sink}")))
         except psycopg.errors.UndefinedTable:
             return Counter()
+
+
+def _write_in_pairs(writer: Writer, write: Callable[..., None], sink: Sink, rows: pa.Table, **options: bool) -> None:
+    for start in range(0, len(rows), 2):
+        write(writer, sink, rows.slice(start, 2), **options)

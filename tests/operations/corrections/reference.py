@@ -13,6 +13,8 @@ DAYS = range(4)
 ORDERS, REFUNDS = "orders", "refunds"
 TOMBSTONE, CANCELLATION, MALFORMED = "tombstone", "cancellation", "malformed"
 OVERFLOW = 3_000_000_000
+FEES = {"plain": 0, "fee": 100, "fee_on_one_day": 500, "twice_or_never": 1_000}
+"""By transform."""
 
 APPEND, UPSERT, ORDERED, FIRST = "payments", "latest", "newest", "firsts"
 BY_CUSTOMER, BY_DAY, TOTALS = "turnover", "daily", "balances"
@@ -33,7 +35,7 @@ class Order(NamedTuple):
     id: str
     buyer: str | None = None
     amount: int = 1
-    paid: int = 0
+    paid: int | None = 0
     kind: str = "sale"
     version: int = 0
     seller: str | None = None
@@ -72,7 +74,7 @@ class Row(NamedTuple):
             offset=stored.get("_offset"),
             customer=stored.get("customer", stored.get("client")),
             amount=int(stored.get("amount", stored.get("amount_sum"))),
-            day=stored["paid_at"].astimezone(ZONE).date() if "paid_at" in stored else stored.get("day"),
+            day=stored["paid_at"].astimezone(ZONE).date() if stored.get("paid_at") else stored.get("day"),
             **{name: stored.get(name) for name in ("id", "coupon", "region", "n")},
         )
 
@@ -105,10 +107,21 @@ class Code:
             return order.seller
         return order.buyer if self.csv or order.buyer_field in self.fields else None
 
-    def day_of(self, order: Order) -> int:
+    def day_of(self, order: Order) -> int | None:
         if order.kind == TOMBSTONE:
             return order.published
         return order.shipped if self.reads_shipped else order.paid
+
+    def selected_on(self, order: Order) -> int:
+        """Return the day whose correction selects a record. Without an event time, that is the day of publication."""
+        day = self.day_of(order) if self.decodes(order) else None
+        return order.published if day is None else day
+
+    def copies_of(self, order: Order) -> int:
+        """Return the number of rows that the transform makes of a record."""
+        if self.transform != "twice_or_never" or order.topic == REFUNDS or order.is_deletion:
+            return 1
+        return 2 if order.version else 0
 
     def decodes(self, order: Order) -> bool:
         if order.topic == REFUNDS and REFUNDS not in map(kind_of, self.sinks):
@@ -120,9 +133,10 @@ class Code:
     def row_of(self, offset: int, order: Order) -> Row:
         day, amount = self.day_of(order), order.amount
         if order.topic == ORDERS:
-            amount = amount * self.rate + {"plain": 0, "fee": 100, "fee_on_one_day": 500 * (day == 1)}[self.transform]
+            amount = amount * self.rate + FEES[self.transform] * (self.transform != "fee_on_one_day" or day == 1)
         coupon, region = 7 if self.has_coupon else None, self.region and order.region
-        return Row(offset, order.id, self.customer_of(order), amount, midnight(day).date(), coupon, region)
+        date = None if day is None else midnight(day).date()
+        return Row(offset, order.id, self.customer_of(order), amount, date, coupon, region)
 
 
 def rank(sink: str, offset: int, order: Order) -> tuple[int, int]:
@@ -138,6 +152,7 @@ def load(sink: str, records: Iterable[tuple[int, Order, Code]]) -> list[Row]:
         (order, code.row_of(offset, order))
         for offset, order, code in sorted(records, key=lambda each: rank(sink, *each[:2]))
         if order.topic == topic and code.decodes(order) and (kind in (UPSERT, ORDERED, TOTALS) or not order.is_deletion)
+        for _ in range(code.copies_of(order))
     ]
     if kind in (UPSERT, ORDERED, FIRST, TOTALS):
         rows = list({order.id: (order, row) for order, row in rows}.values())

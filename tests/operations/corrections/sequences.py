@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Iterable, Iterator
-from itertools import count, islice
+from itertools import count, islice, product
 from random import Random
 
 from structlog.testing import capture_logs
@@ -21,9 +21,9 @@ from .steps import COMPLETE, Operator
 STEPS = (
     *("load", "void", "close_day", "expire", "merge_deltas", "change", "add_sink", "accept_gap", "reload_route"),
     *("remove_route", "replay_one", "replay_stale", "release_letters", "backfill", "erase_customer"),
-    *("erase_kafka_key", "erase_from_sink"),
+    *("erase_kafka_key", "erase_from_sink", "replay_day", "overlap_backfills"),
 )
-CHECKS = "deleted keys", "erased customers", "erased keys", "changed dates", "complete sequences"
+CHECKS = "deleted keys", "erased customers", "erased keys", "changed dates", "partial replays", "complete sequences"
 CHECKS += CursorReaders.CHECKS
 MAX_SINKS = 6
 Choice = tuple[float, str, Iterable[tuple]]
@@ -38,8 +38,9 @@ def has_obstacles(seed: int) -> bool:
 def run_sequence(servers: Servers, steps: int, seed: int) -> Result:
     random, obstacles, bulk = Random(seed), has_obstacles(seed), seed % 3 == 0
     code = _first_code(random, obstacles)
-    with capture_logs(), Operator(servers.postgres, code, bulk) as operator:
-        operator.trace.append(f"operator = Operator(url, {code}, {bulk})")
+    tiny_buffers = seed % 5 < 2
+    with capture_logs(), Operator(servers.postgres, code, bulk, tiny_buffers) as operator:
+        operator.trace.append(f"operator = Operator(url, {code}, {bulk}, {tiny_buffers})")
         result = Result(seed, operator.trace, compared=operator.compared)
         # Each sequence favors some steps and neglects others.
         emphasis = {step: random.choice((0.3, 1, 1, 2)) for step in STEPS}
@@ -109,12 +110,12 @@ def _order(op: Operator, random: Random, obstacles: bool, day: int) -> Order:
     kind = random.choice([*["sale"] * 10, ref.MALFORMED, *deletions * 2])
     if kind == ref.TOMBSTONE:
         return Order(key, kind=kind, published=day)
-    paid = day if random.random() < 0.75 else random.choice(DAYS)
+    paid = day if random.random() < 0.6 else random.choice(DAYS)
     return Order(
         key,
         buyer,
         amount=random.randrange(1, 90) + ref.OVERFLOW * (random.random() < 0.15),
-        paid=paid,
+        paid=paid if code.closes or random.random() < 0.9 else None,
         kind=kind,
         version=random.randrange(4),
         seller=random.choice(people),
@@ -133,7 +134,7 @@ def _each(values: Iterable[object]) -> list[tuple]:
 def _choices(op: Operator, random: Random, obstacles: bool) -> Iterator[Choice]:
     """Yield the steps that create no obstacle."""
     code, history, day = op.code, op.history, random.choice(DAYS)
-    orders = tuple(_order(op, random, obstacles, day) for _ in range(random.randint(2, 5)))
+    orders = tuple(_order(op, random, obstacles, day) for _ in range(random.randint(2, 7)))
     txids, loaded = set(history.txids.values()), {history.txids[offset] for offset in history.processed}
     yield (8 if len(op.kept_txids()) < 4 else 2), "load", [orders]
     yield 0.8, "void", [orders]
@@ -141,9 +142,9 @@ def _choices(op: Operator, random: Random, obstacles: bool) -> Iterator[Choice]:
     yield (
         3,
         "change",
-        _each({"transform": each} for each in ("plain", "fee", "fee_on_one_day") if each != code.transform),
+        _each({"transform": each} for each in ref.FEES if each != code.transform),
     )
-    yield 1, "change", _each([{"rate": code.rate % 3 + 1}])
+    yield 3, "change", _each([{"rate": code.rate % 3 + 1}])
     yield 2 * (not code.is_wide), "change", _each([{"is_wide": True}])
     yield (
         (2 if code.reads_shipped else 0.4 * (not code.closes)),
@@ -168,8 +169,13 @@ def _choices(op: Operator, random: Random, obstacles: bool) -> Iterator[Choice]:
     yield 1, "replay_stale", [()]
     letters = {history.txids[offset] for offset in op.now.letters - history.late}
     yield (3 if code.is_wide else 0.5), "release_letters", _each(sorted(letters))
-    yield 6, "backfill", _each(DAYS)
+    yield 5, "backfill", [*_each(DAYS), *_each(DAYS), (0, 1), (1, 2, 3)]
+    ranges = [(0,), (1,), (2, 3), (1, 2), tuple(DAYS)]
+    yield 1.5, "overlap_backfills", product(ranges, ranges, (None, 0, 1))
+    days = sorted({code.selected_on(history.orders[offset]) for offset in history.processed.keys() - history.erased})
+    yield 1.5, "replay_day", product(days, (False, True))
     yield 3, "erase_customer", _each(_customers(op))
+    yield 1, "erase_customer", product(_customers(op), days)
     yield 0.7, "erase_kafka_key", _each(sorted({order.id for order in history.orders}))
 
 

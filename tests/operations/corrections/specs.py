@@ -25,7 +25,7 @@ def record(order: Order, *, csv: bool) -> Record:
     fields = {
         order.buyer_field: order.buyer,
         "seller": order.seller,
-        "paid": time(order.paid).isoformat(),
+        "paid": None if order.paid is None else time(order.paid).isoformat(),
         "shipped": time(order.shipped).isoformat(),
         "amount": "twelve" if order.kind == ref.MALFORMED else order.amount,
         "version": order.version,

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
@@ -16,6 +17,8 @@ from ratchet.operate.deletion.erase import Erased, erase
 from ratchet.operate.deletion.erase_records import erase_records, summarize
 from ratchet.operate.kept import deletion
 from ratchet.operate.replays import plan, release, replay
+from ratchet.operate.runs.cancellation import cancel_replays
+from ratchet.operate.runs.outcome import finish
 from ratchet.protocol.compact import compact
 from ratchet.protocol.kept import erasures
 from tests.proof.kept_records import maintain_kept
@@ -23,6 +26,7 @@ from tests.proof.witness.chunks import ERASURES
 
 from . import assertions, specs
 from .deployment import Deployment
+from .history import Asked
 from .reference import APPEND, BY_CUSTOMER, BY_DAY, ORDERED, ORDERS, REFUNDS, TOTALS, UPSERT, Order, kind_of, midnight
 
 AUDIT = "requested", "operator"
@@ -45,15 +49,16 @@ class Operator(Deployment):
         except (IllegalMove, NotRevisable) as error:
             outcome = REFUSED
             self.trace.append(f"#   {error.code}: {error}")
+            self.run_all()
         self.observe()
-        assertions.check_rows(self.history, self.now)
+        self.history.asked = Asked()
         return outcome
 
     # Records
 
     def _send(self, orders: tuple[Order, ...]) -> None:
         numbered = enumerate(orders, len(self.history.orders))
-        self.history.late |= {offset for offset, order in numbered if order.paid < self.first_open_day}
+        self.history.late |= {offset for offset, order in numbered if (order.paid or 0) < self.first_open_day}
         self.history.orders += orders
         self._append([specs.record(order, csv=self.code.csv) for order in orders])
 
@@ -133,6 +138,7 @@ class Operator(Deployment):
         replay.ask(
             self._ledger, self.spec, txid, txid, *AUDIT, voided=True, accept_loss=accept_loss, offsets=self._topic
         )
+        self.history.asked.txids.add(txid)
         if accept_loss:
             self._accept_loss(txid)
         return not self.run_all()
@@ -142,6 +148,8 @@ class Operator(Deployment):
             selected = plan.plan(conn, self.spec, plan.Selection(stale=True, accept_loss=accept_loss), self._topic)
         result = plan.queue(self._ledger, self.spec, selected, *AUDIT, accept_loss=accept_loss)
         self.trace += [f"#   {each}" for each in result.problems]
+        assert self.now.stale.union(*self.now.gaps.values()) >= set(selected.txids), f"{selected} is not stale"
+        self.history.asked.txids.update(selected.txids)
         if accept_loss:
             self._accept_loss(*selected.txids)
         return not (self.run_all() or result.problems)
@@ -150,27 +158,61 @@ class Operator(Deployment):
         release.ask(self._ledger, self.spec, txid, txid, "", *AUDIT)
         return not self.run_all()
 
-    def backfill(self, day: int) -> bool:
-        first = len(self.snapshots) - 1
-        outcome = self.run_backfill(day)
-        self.trace.append(f"#   {' '.join(outcome.lines)}")
-        self.observe()
-        if outcome.succeeded:
+    def _queue_day(self, day: int, stale: bool = False) -> replay.Asked:
+        selection = plan.Selection(self.scanned(day), stale=stale)
+        with self._ledger.snapshot() as conn:
+            selected = plan.plan(conn, self.spec, selection, self._topic)
+        self.history.asked.days.add(day)
+        return plan.queue(self._ledger, self.spec, selected, *AUDIT)
+
+    def replay_day(self, day: int, stale: bool = False) -> bool:
+        result = self._queue_day(day, stale)
+        self.trace += [f"#   {each}" for each in result.problems]
+        is_complete = not (self.run_all() or result.problems)
+        if is_complete and not stale:
             assertions.check_backfilled(self.history, self.code, day, self.now)
-            self.compared["changed dates"] += assertions.check_dates(outcome.lines, self.snapshots[first:])
-        return not self.run_all() and outcome.succeeded
+        return is_complete
+
+    def backfill(self, *days: int) -> bool:
+        return self.overlap_backfills((), days)
+
+    def overlap_backfills(self, first: tuple[int, ...], second: tuple[int, ...], cancelled: int | None = None) -> bool:
+        """Submit two Backfills before either of them works, and cancel the one with that index."""
+        backfills = [dict(zip(days, self.submit_backfill(days), strict=True)) for days in (first, second)]
+        for runner in backfills.pop(cancelled).values() if cancelled is not None else ():
+            cancel_replays(self._ledger, runner.run)
+            finish(self._ledger, self.spec, runner.run, runner.request())
+        runs, succeeded, start = [run for each in backfills for run in each.items()], True, len(self.snapshots) - 1
+        self.history.asked.days.update(dict(runs))
+        for day, runner in runs:
+            outcome = self.run_backfill(runner)
+            self.trace.append(f"#   {' '.join(outcome.lines)}")
+            self.observe()
+            if outcome.succeeded:
+                assertions.check_backfilled(self.history, self.code, day, self.now)
+            if outcome.succeeded and len(runs) == 1:
+                self.compared["changed dates"] += assertions.check_dates(outcome.lines, self.snapshots[start:])
+            succeeded &= outcome.succeeded
+        return not self.run_all() and succeeded
 
     # Erasures
 
-    def erase_customer(self, customer: str, disturbance: str | None = None) -> bool:
-        """Erase kept records. The first replay can be "cancelled", or "postponed" until after the others."""
+    def erase_customer(self, customer: str, disturbance: str | int | None = None) -> bool:
+        """Erase kept records. The first revision can be "cancelled", or "postponed" as a replay after the others.
+
+        A number is a day whose replay has begun.
+        """
         before = self.now
+        if isinstance(disturbance, int):
+            self._queue_day(disturbance)
+            self.prepare()
         self.former_customers.append(customer)
         topics = {"_topic": f"{ORDERS},{REFUNDS}"} if self.code.routed else {}
         result, erased = self._erase_records({self.code.column: customer, **topics})
         assertions.check_selected(self.history, self.code, customer, erased)
         if is_complete := self._finish_erasure(result, disturbance):
             assertions.check_erased(self.history, customer, before, self.now)
+            assertions.check_chunks(customer, self.row_chunks(), self.kept_txids(), str(result.copies))
             self.compared["erased customers"] += any(row.customer == customer for row in before.rows[APPEND])
         return is_complete
 
@@ -181,9 +223,8 @@ class Operator(Deployment):
 
     def _erase_records(self, conditions: dict[str, str]) -> tuple[Erased, set[int]]:
         history = self.history
-        # Without the lookup, the search cannot run the transform.
-        endpoints = self._endpoints if len(history.orders) % 2 else {}
-        result = erase_records(self._ledger, self.spec, conditions, *AUDIT, endpoints=endpoints)
+        result = erase_records(self._ledger, self.spec, conditions, *AUDIT)
+        history.asked.erasures.update(result.replays)
         self.trace += [f"#   {line}" for line in summarize(result)]
         erased = {row["offset"] for row in self.select(ERASURES)} - history.erased
         assert len(erased) == sum(result.rows.values()), f"the records {erased} were erased, but not in {result}"
@@ -195,19 +236,19 @@ class Operator(Deployment):
                 history.superseded[sink] |= {offset for offset in hidden if history.txids[offset] in result.replays}
         return result, erased
 
-    def _finish_erasure(self, result: Erased, disturbance: str | None) -> bool:
-        before, history, announced = self.now, self.history, set(result.stale)
-        if any("lookup" in warning for warning in result.warnings):
-            outdated = {history.txids[at] for at, code in history.processed.items() if code.rate != self.code.rate}
-            announced |= outdated.intersection(result.replays)
-        for txid in result.replays[:1] if disturbance else ():
+    def _finish_erasure(self, result: Erased, disturbance: str | int | None) -> bool:
+        asked = self.history.asked
+        for txid in result.replays[:1] if isinstance(disturbance, str) else ():
             replay.cancel_each(self._ledger, self.spec, [txid], *AUDIT)
+            asked.erasures.remove(txid)
             if disturbance == "postponed":
                 replay.ask(self._ledger, self.spec, txid, txid, *AUDIT)
-        self.run_all()
+                asked.txids.add(txid)
+        with nullcontext() if asked.txids or asked.days else self.failing_code():
+            self.run_all()
+        assert not asked.erasures, f"the erasure from transactions {asked.erasures} was not committed"
         self.maintain()
         self.observe()
-        assertions.check_other_rows(history, before, self.now, announced)
         return not (result.problems or self.pending())
 
     def pending(self) -> list[str]:

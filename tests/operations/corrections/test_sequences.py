@@ -20,7 +20,7 @@ from .reference import (
     Order,
 )
 from .sequences import finish, run_sequence
-from .steps import COMPLETE, INCOMPLETE, REFUSED, Operator
+from .steps import COMPLETE, INCOMPLETE, Operator
 
 ANN, BOB = Order("a", "ann"), Order("b", "bob")
 BOTH, ERASE = ("load", ANN, BOB), ("erase_customer", "ann")
@@ -29,17 +29,30 @@ WIDEN, RENAME = ("change", {"is_wide": True}), ("change", {"column": "customer",
 ADD, ACCEPT = ("add_sink", "latest_2"), ("accept_gap", "latest_2")
 PLAIN, ROUTED = Code(tombstones=True), Code((APPEND, UPSERT, REFUNDS), routed=True)
 KEYED = Code((APPEND, UPSERT, FIRST, BY_CUSTOMER, BY_DAY, TOTALS))
+DAYS = ("load", ANN, ANN._replace(paid=1), BOB._replace(paid=1), ANN._replace(paid=2))
+FEE, RATE = ("change", {"transform": "fee"}), ("change", {"rate": 2})
 REFUND = ANN._replace(topic=REFUNDS)
 EXPIRED = [BOTH, ("load", ANN._replace(amount=2)), ("expire",), ("merge_deltas",)]
 BY_SINK = [("erase_from_sink", *each) for each in ((UPSERT, "a"), (FIRST, "a"), (BY_CUSTOMER, "ann"), (APPEND, "ann"))]
 
 SEQUENCES = {
-    "changed dates": (
-        KEYED,
-        [("load", ANN, BOB._replace(paid=1)), ("change", {"transform": "fee_on_one_day"}), ("backfill", 0)],
+    "every day in turn": (KEYED, [DAYS, FEE, ("replay_day", 0), RATE, ("backfill", 1, 2)], COMPLETE),
+    "erasure during a dated replay": (KEYED, [DAYS, RATE, ("erase_customer", "bob", 1)], COMPLETE),
+    "overlapping backfills": (KEYED, [DAYS, RATE, ("overlap_backfills", (0,), (2,))], COMPLETE),
+    "backfill after a cancelled one": (KEYED, [DAYS, RATE, ("overlap_backfills", (0, 1, 2), (1,), 0)], COMPLETE),
+    "backfill before a cancelled one": (KEYED, [DAYS, RATE, ("overlap_backfills", (1,), (0, 1, 2), 1)], COMPLETE),
+    "day on which a released record was published": (
+        PLAIN,
+        [
+            ("load", ANN._replace(amount=OVERFLOW, published=2), BOB),
+            WIDEN,
+            ("release_letters", 1),
+            RATE,
+            ("backfill", 2),
+        ],
         COMPLETE,
     ),
-    "required field": (PLAIN, [BOTH, ("change", {"region": "string not null"}), ERASE], INCOMPLETE),
+    "required field": (PLAIN, [BOTH, ("change", {"region": "string not null"}), ERASE], COMPLETE),
     "expired records": (KEYED, [*EXPIRED, ERASE, ERASE], INCOMPLETE),
     "erasure by key": (KEYED, [*EXPIRED, ERASE, *BY_SINK, ERASE], COMPLETE),
     "sink starts today": (PLAIN, [BOTH, DELETE, ADD, ACCEPT, ("backfill", 0)], COMPLETE),
@@ -64,11 +77,11 @@ SEQUENCES = {
     "corrected lookup": (PLAIN, [*EXPIRED, ("change", {"rate": 2}), ("backfill", 0)], INCOMPLETE),
     "release into a new sink": (PLAIN, [OVERFLOWING, DELETE, WIDEN, ADD, ("release_letters", 1)], COMPLETE),
     "voided load into a new sink": (PLAIN, [("void", ANN), DELETE, ADD, ("replay_one", 1)], COMPLETE),
-    "removed column": (PLAIN, [BOTH, ("change", {"has_coupon": False}), ERASE], REFUSED),
+    "removed column": (PLAIN, [BOTH, ("change", {"has_coupon": False}), ERASE], COMPLETE),
     "removed column and a release": (
         PLAIN,
         [OVERFLOWING, WIDEN, ("change", {"has_coupon": False}), ("release_letters", 1), ERASE],
-        REFUSED,
+        COMPLETE,
     ),
     "release after a rename": (PLAIN, [OVERFLOWING, WIDEN, RENAME, ("release_letters", 1)], INCOMPLETE),
     "cancellation of another's order": (
@@ -97,7 +110,16 @@ SEQUENCES = {
 """The first code version, the steps, and the outcome of the last step."""
 
 
-@pytest.mark.all(except_first=True)
+def test_corrections_change_only_the_selected_records(postgres):
+    # Bob's order hides Ann's last one, and Ann's first order hides all others from the First.
+    steps = [(*DAYS[:-2], Order("a", "bob", paid=2)), FEE, ("backfill", 1), RATE, ("erase_customer", "bob")]
+    with Operator(postgres.ledger_url, KEYED) as operator:
+        assert [operator.perform(*step) for step in steps][:-1] == [COMPLETE] * 4, "\n".join(operator.trace)
+        assert {(row.offset, row.amount) for row in operator.now.rows[UPSERT]} == {(1, 101)}
+        assert operator.now.stale == {1} and operator.verify() == []
+
+
+@pytest.mark.all
 @pytest.mark.parametrize("name", SEQUENCES)
 def test_last_step_has_its_outcome(postgres, name):
     code, steps, expected = SEQUENCES[name]

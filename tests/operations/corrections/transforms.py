@@ -17,7 +17,17 @@ def fee(orders: pa.Table) -> dict[str, pa.Table]:
 
 
 def fee_on_one_day(orders: pa.Table) -> dict[str, pa.Table]:
-    return _outputs(orders, pc.if_else(pc.equal(_days(orders), midnight(1).date()), 500, 0))
+    return _outputs(orders, pc.if_else(pc.equal(_days(orders), midnight(1).date()).fill_null(False), 500, 0))
+
+
+def twice_or_never(orders: pa.Table) -> dict[str, pa.Table]:
+    twice = orders.filter(pc.and_kleene(pc.invert(_is_deleted(orders)), pc.greater(orders["version"], 0)))
+    second = twice.set_column(twice.column_names.index("_n"), twice.field("_n"), pa.array([1] * len(twice), pa.int32()))
+    return _outputs(pa.concat_tables([orders.filter(_is_deleted(orders)), twice, second]), 1_000)
+
+
+def _is_deleted(orders: pa.Table) -> pa.Array:
+    return pc.or_kleene(orders["_deleted"] if "_deleted" in orders.column_names else False, orders["cancelled"])
 
 
 def _days(orders: pa.Table) -> pa.Array:
@@ -26,7 +36,7 @@ def _days(orders: pa.Table) -> pa.Array:
 
 def _outputs(orders: pa.Table, fees: int | pa.Array) -> dict[str, pa.Table]:
     rates, columns = lookup("rates").extra, dict(zip(orders.column_names, orders.columns, strict=True))
-    deleted = pc.or_kleene(columns.get("_deleted", False), orders["cancelled"])
+    deleted = _is_deleted(orders)
     amounts = pc.add(pc.multiply(orders["amount"].cast(pa.int64()), rates["rate"]), fees)
     rows = pa.table(columns | {"_deleted": deleted, "amount": amounts, "day": _days(orders)})
     sales = rows.filter(pc.invert(deleted))
