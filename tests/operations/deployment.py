@@ -26,7 +26,7 @@ from sqlalchemy import make_url
 from ratchet.dev.stack.ports import HOST
 from ratchet.errors import RatchetError, ReplayLoss
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.times.time_range import Period
+from ratchet.ledger.times.time_range import Period, union
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, Run, SliceWork, Vote
 from ratchet.operate.runs.outcome import Outcome, finish
@@ -214,16 +214,16 @@ class Deployment(ExitStack):
             work = take_try(self.ledger, self.spec, begun.claim, part.number)
             if isinstance(work, SliceWork):
                 try:
-                    process_slice(self.ledger, self.spec, work, partial(self.run_job, work))
+                    process_slice(self.ledger, self.spec, work, partial(self.run_job, work), self.open)
                 except ReplayLoss:
                     self.stopped.append((begun.claim.txid, begun.claim.revision))
                     self.compared["stopped replays"] += 1
                     raise
 
-    def run_backfill(self, day: int, since: datetime) -> Outcome:
+    def run_backfill(self, day: int, days: Iterable[int], since: datetime) -> Outcome:
         """Run all tasks of a Backfill's run for one day."""
-        runner = self._new_run()
-        runner.submit(runner.plan_period(Period(midnight(day), midnight(day + 1)), since, load=True), "a backfill")
+        runner, (period, *others) = self._new_run(), (Period(midnight(n), midnight(n + 1)) for n in (day, *days))
+        runner.submit(runner.plan_period(period, since, load=True, others=union(others)), "a backfill")
         try:
             if isinstance(begun := runner.begin(), Begun):
                 self._process(begun)
@@ -239,10 +239,12 @@ class Deployment(ExitStack):
 
     def stale_txids(self, *, with_gaps: bool = True) -> set[int]:
         rows = self.query("select * from ratchet.transactions where state = 'COMMITTED' order by revision")
-        stale: dict[int, bool] = {}
+        is_outdated = {(row["txid"], row["revision"]): row["code_hash"] != self.spec.code_hash for row in rows}
+        owners: dict[int, list[int]] = {}
         for row in (row for row in rows if not any("repair" in each for each in (row["applied"] or {}).values())):
-            was_stale = row["releases"] is not None and stale[row["txid"]]
-            stale[row["txid"]] = was_stale or row["code_hash"] != self.spec.code_hash
+            earlier = [] if row["releases"] is None else owners[row["txid"]]
+            owners[row["txid"]] = row["owners"] or [*earlier, row["revision"]]
+        stale = {txid: any(is_outdated[txid, revision] for revision in owners[txid]) for txid in owners}
         sinks = self.oracle.written_sinks().values() if with_gaps else ()
         return {txid for txid in stale if stale[txid] or any(txid in sink.accepted - sink.loaded for sink in sinks)}
 
@@ -273,7 +275,7 @@ class Deployment(ExitStack):
 
     def _commits(self) -> dict[tuple[int, int], dict[str, Any]]:
         rows = self.query(
-            "select txid, revision, releases, applied from ratchet.transactions where state = 'COMMITTED' "
+            "select txid, revision, releases, applied, owners from ratchet.transactions where state = 'COMMITTED' "
             "order by committed_at, txid"
         )
         return {(row["txid"], row["revision"]): row for row in rows}
@@ -295,11 +297,16 @@ class Deployment(ExitStack):
                 if db.lost.get((row["partition"], offset)) != row["txid"]:
                     self.oracle.lose(row["txid"], (row["partition"], offset))
         deliver()
-        for (txid, revision), row in self._commits().items():
+        for (txid, revision), row in (commits := self._commits()).items():
             # The replay of a voided transaction also marks the original as committed.
             if (txid, revision) not in db.commits and (revision or txid not in db.voided):
                 db.written[txid, revision] = set(row["applied"] or ())
+                db.partial |= {(txid, revision)} if row["owners"] else set()
+                self.compared["dated replays and erasures"] += bool(row["owners"])
                 self.oracle.commit(txid, revision, row["releases"] is not None)
+                if row["releases"] is None:
+                    replays = sum(commits[txid, each]["releases"] is None for each in row["owners"] or ())
+                    db.mixed = db.mixed | {txid} if replays > 1 else db.mixed - {txid}
         deliver()
         rows = self.query(
             "select coalesce((select txid from ratchet.heads), 0) as head, compacted, pruned, paused_behind, "

@@ -9,6 +9,7 @@ import pyarrow as pa
 
 from ratchet import Pipeline
 from ratchet.errors import RecordsLost, ReplayLoss
+from ratchet.ledger.baseline import Baseline
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceWork, Tag, Vote
 from ratchet.protocol import direct
@@ -23,9 +24,10 @@ from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.testing.records import Record, batch_of
 from ratchet.values.endpoint import Endpoint
+from ratchet.values.record_set import RecordSet
 from tests.ledger.outputs import outputs_of
 from tests.ledger.staging import records_of
-from tests.proof.timestamps import midnight, time_range, timestamp
+from tests.proof.timestamps import DAYS, midnight, time_range, timestamp
 
 from .kept_oracle import event_day
 from .oracle import Oracle
@@ -44,7 +46,12 @@ def run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, opens: Open, site: 
         votes = {name: vote_for([result] if result.rows else []) for name, result in writer.finish().items()}
     vote = Vote(len(positions), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, spec.code_hash, "test", {})
     times = event_times.vote_of(spec.event_column, tally.event_spans, spec.close, tally.period_spans)
-    return replace(vote, drift=tally.stored_drift, event_times=times, **time_range(positions))
+    selected = tally.selected if work.selection else None
+    return replace(vote, drift=tally.stored_drift, event_times=times, selected=selected, **time_range(positions))
+
+
+def selected_days(work: SliceWork) -> list[int]:
+    return [day for day in DAYS if any(each.start <= midnight(day) < each.end for each in work.selection.periods)]
 
 
 def job_outputs(
@@ -55,6 +62,18 @@ def job_outputs(
     if not is_release:
         check_retained(work, oracle, positions)
         positions = [at for at in positions if at not in oracle.db.kept.erased]
+    endpoints = {"warehouse": Endpoint(site.warehouse_url, extra={"sinks": [*oracle.written_sinks()]})}
+    if work.selection:
+        # The oracle selects, because most variants' messages have no times. The package `corrections` has real ones.
+        days, work = selected_days(work), replace(work, selection=None, baseline=_without_drift(work.baseline))
+        others = [at for at in positions if not oracle.select(txid, revision, at, days)]
+        positions = [at for at in positions if at not in others]
+        if spec.event_time and others:
+            messages = [
+                with_times(_message(oracle.db.sources.get(at), site, oracle), at, spec, oracle) for at in others
+            ]
+            outputs_of(spec, messages, work, endpoints, tally)
+        tally.selected = RecordSet.of(positions)
     may_lose = not is_release and work.baseline is None
     assert not (may_lose and txid in oracle.db.loaded_with) or txid in oracle.db.accepted_losses, (
         f"transaction {txid} is replayed without a check for losses"
@@ -64,7 +83,6 @@ def job_outputs(
         with_times(_with_nul(_message(row, site, oracle), spec), at, spec, oracle)
         for row, at in zip(rows, positions, strict=True)
     ]
-    endpoints = {"warehouse": Endpoint(site.warehouse_url, extra={"sinks": [*oracle.written_sinks()]})}
     lost = [at for at in positions if work.baseline and oracle.loses_note(txid, at)]
     # A dead letter's note counts too, if any earlier format of its transaction read it.
     letters = [row for row, at in zip(rows, positions, strict=True) if row and not oracle.db.committed.get(at)]
@@ -77,6 +95,11 @@ def job_outputs(
     assert not lost, f"the replay of transaction {txid} loses the notes of {lost}"
     outputs = outputs_of(spec, messages, work, endpoints, tally)
     return {name: _with_metadata(table, positions, rows) for name, table in outputs.items()}
+
+
+def _without_drift(baseline: Baseline | None) -> Baseline | None:
+    """The committed drift describes all records, so a dated replay is not compared with it."""
+    return baseline and replace(baseline, drift=())
 
 
 def check_losses(spec: Pipeline, work: SliceWork, records: pa.RecordBatch, endpoints: dict[str, Endpoint]) -> None:

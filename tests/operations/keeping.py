@@ -131,11 +131,11 @@ class KeepingOperator(Operator):
             self._read(work, Tally())
         return super().outputs(work, *arguments)
 
-    def run_backfill(self, day: int, since: datetime) -> Outcome:
+    def run_backfill(self, day: int, days: Iterable[int], since: datetime) -> Outcome:
         if self.kept.has_event_time:
             time_scan.scan(self.ledger, self.spec, {}, None, lambda _: None)
             self.compared["backfills by event time"] += any(self.oracle.must_backfill(t, day) for t in self.db.plans)
-        return super().run_backfill(day, since)
+        return super().run_backfill(day, days, since)
 
     def can_revise(self, txid: int) -> bool:
         return txid not in self.kept.damaged and super().can_revise(txid)
@@ -199,19 +199,20 @@ class KeepingOperator(Operator):
 
     # Erasure
 
-    def erase_records(self, conditions: dict[str, str]) -> bool:
+    def erase_records(self, conditions: dict[str, str], whole: bool = False) -> bool:
         kept, oracle, before = self.kept, self.oracle, set(self.kept.erased)
         matches = oracle.matches(conditions)
         txids = {*matches.values(), *oracle.unreplayed()}
         may_refuse = kept.damaged or not (kept.txids and oracle.is_revisable() and all(map(self.can_revise, txids)))
-        sinks = oracle.written_sinks().values()
-        clears_notes = any(row.note and row.txid in txids for sink in sinks if not sink.has_note for row in sink.inputs)
-        may_refuse = may_refuse or clears_notes
+        unreadable = set(filter(oracle.may_be_unreadable, txids))
+        may_refuse = may_refuse or any(map(self.may_lack_chunks, txids)) or (unreadable and not whole)
         # The command queues the stopped replays of earlier erasures again.
         self.db.requests += [(txid, False) for txid in sorted(oracle.unreplayed())]
         with patch.object(self, "_conditions", conditions):
-            result = self._command(erase_records, self.spec, conditions, *AUDIT, may_refuse=may_refuse)
+            result = self._command(erase_records, self.spec, conditions, *AUDIT, whole=whole, may_refuse=may_refuse)
             self.observe()
+        assert unreadable.issuperset(result.whole), f"the erasure replays {result.whole} without need"
+        self.compared["whole erasures"] += bool(result.whole)
         erased, remaining = kept.erased.keys() - before, matches.keys() - kept.erased
         is_listed = any("kept deletion" in copy.location for copy in result.copies)
         assert all(is_listed and is_deletion(oracle.source(at)) for at in remaining), f"the erasure left {remaining}"
@@ -256,15 +257,16 @@ class KeepingOperator(Operator):
         assert not passed, f"compaction or pruning has passed the kept transactions {passed}"
 
     def _observe_erasures(self) -> None:
-        known = len(self.kept.erased)
+        known, requested = len(self.kept.erased), set[int]()
         for row in self.query(ERASURES):
             txid, position = row["txid"], (row["partition"], row["offset"])
             if position not in self.kept.erased:
                 is_requested = self._conditions and self.oracle.matches(self._conditions).get(position) == txid
                 assert is_requested, f"nobody asked to erase record {position} of transaction {txid}"
                 self.oracle.erase(txid, position)
-                if row["is_pending"]:
-                    self.db.requests = [*(each for each in self.db.requests if each[0] != txid), (txid, False)]
+                if row["is_pending"] and txid not in requested:
+                    requested.add(txid)
+                    self.db.requests.append((txid, False))
             if not (row["is_pending"] or row["is_complete"] or txid in self.kept.unreplayable):
                 assert not self._is_available(txid), f"the erasure gave up the replay of transaction {txid}"
                 self.kept.unreplayable.add(txid)

@@ -13,7 +13,7 @@ CHECKS = (
     *("copied transactions", "partial copies", "expired transactions", "replays without Kafka"),
     *("replays after an erasure", "pending erasures", "complete erasures", "reads of damaged chunks"),
     *("backfills by event time", "interrupted erase_records", "interrupted maintain_kept"),
-    *("erase-records --dry-run", "prune-kept --dry-run"),
+    *("erase-records --dry-run", "prune-kept --dry-run", "dated replays and erasures"),
 )
 """The entries of `Deployment.compared` that a full run must reach."""
 
@@ -37,12 +37,13 @@ def _erasures(op: KeepingOperator) -> Options:
         weight = 3 if not op.can_revise(txid) else 50 if is_revised else 8 if op.kept.erased else 25
         customer = op.oracle.source(position).customer
         by_position = {"_partition": str(position[0]), "_offset": str(position[1])}
-        yield weight, (({"customer": customer}, {"_key": customer}, by_position)[sum(position) % 3],)
+        conditions = ({"customer": customer}, {"_key": customer}, by_position)[sum(position) % 3]
+        yield weight, (conditions, position[1] % 2 == 0)
 
 
 def _interruptions(op: KeepingOperator) -> Options:
     events = () if op.suspects else (COMMIT, UNDECIDED, UNDELIVERED, KILL, KILL)
-    for weight, (conditions,) in list(_erasures(op))[:2]:
+    for weight, (conditions, _) in list(_erasures(op))[:2]:
         # The search takes one snapshot for each transaction.
         searched = 4 + 2 * len(op.kept.txids)
         yield from _when(weight * 0.7, range(searched - 2, searched + 7), events, ["erase_records"], [conditions])

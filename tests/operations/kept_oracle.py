@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import timedelta
 from typing import Any
 
@@ -44,18 +45,22 @@ class KeepingOracle(Oracle):
         self.kept.written[revision, position] = self.kept.retention != OFF and txid not in self.kept.txids
         return super().process(txid, revision, is_release, position, **options)
 
+    def select(self, txid: int, revision: int, position: Position, days: Collection[int]) -> bool:
+        self.kept.written[revision, position] = self.kept.retention != OFF and txid not in self.kept.txids
+        return super().select(txid, revision, position, days)
+
     def commit(self, txid: int, revision: int, is_release: bool) -> None:
         kept = self.kept
         assert (txid, revision) not in kept.fenced, f"revision {revision} of {txid} began before an erasure"
         assert not (is_release and txid in kept.outdated), f"a release of {txid} overtook an erasure"
-        if not is_release:
+        if not is_release and not ((txid, revision) in self.db.partial and txid in kept.txids):
             records = self.records_of(txid)
             self.db.decoded.setdefault((txid, revision), Decoded(note_fields=self.db.note_fields))
             is_written = all(kept.written[revision, at] for at in records) if records else kept.retention != OFF
             kept.txids |= {txid} if is_written else set()
-        is_whole = not (is_release or self.repairs(txid))
+        drops_erased = not (is_release or self.repairs(txid))
         super().commit(txid, revision, is_release)
-        kept.outdated -= {txid} if is_whole else set()
+        kept.outdated -= {txid} if drops_erased else set()
 
     def recreate(self) -> None:
         before = self.kept
@@ -126,6 +131,10 @@ class KeepingOracle(Oracle):
 
     # Dates
 
+    def day_of(self, position: Position) -> int | None:
+        is_dated = self.kept.has_event_time and not self.is_malformed(position)
+        return event_day(position) if is_dated else day_of(*position)
+
     def must_backfill(self, txid: int, day: int) -> bool:
         if not self.kept.has_event_time:
             return spans_day(self.records_of(txid), day)
@@ -144,6 +153,9 @@ class KeepingOracle(Oracle):
 
 class KeepingClosingOracle(KeepingOracle, ClosingOracle):
     """Its event time is the column of the periods, which is far from the days of any backfill."""
+
+    def day_of(self, position: Position) -> int | None:
+        return None if self.kept.has_event_time else day_of(*position)
 
     def must_backfill(self, txid: int, day: int) -> bool:
         return not self.kept.has_event_time and super().must_backfill(txid, day)

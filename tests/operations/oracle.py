@@ -7,12 +7,12 @@ were allowed, and derives all rows from the input records.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 
-from tests.proof.timestamps import spans_day
+from tests.proof.timestamps import day_of, spans_day
 
 from .records import CUSTOMERS, ORIGINAL, RENAMED, Position, Row, canonical, coded_value, is_deletion, record, rounded
 
@@ -235,6 +235,14 @@ class Database:
     note_fields: tuple[str, ...] = ORIGINAL
     loaded_with: dict[int, tuple[str, ...]] = field(default_factory=dict)
     """The `note_fields` of each transaction's last load or replay."""
+    corrected_with: dict[Position, tuple[str, ...]] = field(default_factory=dict)
+    """Those of the dated replays since then."""
+    partial: set[tuple[int, int]] = field(default_factory=set)
+    """The committed dated replays and erasures."""
+    selected: dict[tuple[int, Position], bool] = field(default_factory=dict)
+    """Whether a dated replay's job has processed a record, by revision and position."""
+    mixed: set[int] = field(default_factory=set)
+    """The transactions that have results of several loads and replays."""
     accepted_losses: set[int] = field(default_factory=set)
     fills: set[int] = field(default_factory=set)
     """The transactions that `replay --stale` has selected."""
@@ -346,6 +354,25 @@ class Oracle:
     def records_of(self, txid: int) -> list[Position]:
         return [position for position in self.db.plans[txid] if position not in self.db.kept.erased]
 
+    def day_of(self, position: Position) -> int | None:
+        """Return the day whose backfill selects a record."""
+        return day_of(*position)
+
+    def select(self, txid: int, revision: int, position: Position, days: Collection[int]) -> bool:
+        is_selected = self.db.selected[revision, position] = self.day_of(position) in days
+        return is_selected
+
+    def may_be_unreadable(self, txid: int) -> bool:
+        """Whether a direct sink may be unable to give a transaction's rows back."""
+        return any(
+            not (link.attached and link.revisable)
+            or link.missed(txid)
+            or self.stores[name].unaudited
+            or any(has_note > sink.has_note for has_note, _ in sink.layouts[txid])
+            for name, link in self.db.links.items()
+            if self._is_direct(link) and txid in (sink := self.sink_of(name)).txids
+        )
+
     def may_backfill(self, txid: int, day: int) -> bool:
         return spans_day(self.db.plans[txid], day)
 
@@ -436,13 +463,16 @@ class Oracle:
         """Return the sinks to which a replay is limited, because it may only rewrite their files."""
         links = [link for link in self.db.links.values() if self._is_direct(link) and not link.attached]
         sinks = [link.sink for link in links if link.revisable and txid in self.db.sinks[link.sink].txids]
-        return [] if self.is_revisable() else [name for name in sinks if len(self.db.sinks[name].layouts[txid]) < 2]
+        if self.is_revisable() or txid in self.db.mixed:
+            return []
+        return [name for name in sinks if len(self.db.sinks[name].layouts[txid]) < 2]
 
     def loses_note(self, txid: int, position: Position) -> bool:
         """Whether the spec no longer reads a field that a loaded record has."""
         db = self.db
         row = db.committed.get(position) and db.sources[position]
-        return bool(row and row.note) and db.note_field(row) in set(db.loaded_with[txid]) - set(db.note_fields)
+        fields = set(db.corrected_with.get(position) or db.loaded_with.get(txid, ()))
+        return bool(row and row.note) and db.note_field(row) in fields - set(db.note_fields)
 
     def values(self, revision: int, position: Position, *, may_be_bad: bool) -> Row | None:
         return record(self.db.salt, revision, position, may_be_bad=may_be_bad)
@@ -490,10 +520,18 @@ class Oracle:
             return
         letters = {letter for letter in db.letters if letter.txid == txid}
         positions = sorted(letter[1:3] for letter in letters) if is_release else self.records_of(txid)
+        is_partial, replaced = (txid, revision) in db.partial, None
+        if is_partial:
+            positions = [at for at in positions if db.selected.get((revision, at))]
+            replaced = {*positions, *db.kept.erased}
+            letters = {letter for letter in letters if letter[1:3] in replaced}
+            db.corrected_with |= dict.fromkeys(positions, db.decoded.pop((txid, revision), Decoded()).note_fields)
+        is_whole = not (is_release or is_partial)
         records = {position: db.processed[revision, position] for position in positions}
         db.committed |= records
         db.sources |= {at: db.sent[revision, at] for at in positions if (revision, at) in db.sent}
-        if not is_release:
+        if is_whole:
+            db.corrected_with = {at: fields for at, fields in db.corrected_with.items() if at not in records}
             db.loaded_with[txid] = db.decoded.get((txid, revision), Decoded()).note_fields
             db.accepted_losses -= {txid} - {each for each, _ in db.requests}
         db.letters = db.letters - letters | {Row(txid, *position) for position, row in records.items() if not row}
@@ -502,7 +540,7 @@ class Oracle:
         replaces = revision > 0 and not is_release
         skipped = self._skipped(txid, revision, was_loaded) if revision else set()
         sinks = {name: sink for name, sink in self.declared_sinks().items() if (sink.parent or name) not in skipped}
-        changes = {name: self._apply(name, txid, replaces, rows, is_release) for name in sinks}
+        changes = {name: self._apply(name, txid, replaces, rows, is_release, replaced) for name in sinks}
         self._audit(+1)
         for sink in db.sinks.values() if is_release or txid in db.kept.outdated else ():
             if not sink.declared and txid in sink.loaded:
@@ -510,9 +548,9 @@ class Oracle:
         for name in skipped:
             db.sinks[name].accepted.add(txid)
         for sink in (each for each in sinks.values() if not each.parent):
-            is_fill = was_loaded and not is_release and txid in self.unaccepted(sink)
-            sink.gained |= {txid} - sink.loaded if replaces else set()
-            sink.loaded |= set() if is_release else {txid}
+            is_fill = was_loaded and is_whole and txid in self.unaccepted(sink)
+            sink.gained |= {txid} - sink.loaded if revision and is_whole else set()
+            sink.loaded |= {txid} if is_whole else set()
             is_fill |= bool(rows) and txid <= max(self.unaccepted(sink), default=0)
             sink.is_partly_filled = (sink.is_partly_filled or is_fill) and bool(self.unaccepted(sink))
         if db.links:
@@ -535,7 +573,16 @@ class Oracle:
         for row in self.db.sinks[AUDITED].rows() if self.db.committer else ():
             self.db.balances[row.city] += sign * row.amount
 
-    def _apply(self, name: str, txid: int, replaces: bool, rows: list[Row], is_release: bool = False) -> Change:
+    def _apply(
+        self,
+        name: str,
+        txid: int,
+        replaces: bool,
+        rows: list[Row],
+        is_release: bool = False,
+        only: set[Position] | None = None,
+    ) -> Change:
+        """A dated replay or an erasure replaces `only` the rows of some records."""
         sink = self.db.sinks[name]
         if sink.parent:
             keys, sink.recomputed = self._update_totals(sink, txid) | sink.recomputed, set()
@@ -543,8 +590,11 @@ class Oracle:
         new = [row if sink.has_note else row._replace(note=None) for row in rows]
         old = [row for row in sink.inputs if replaces and row.txid == txid]
         before, same_columns = set(sink.rows()), sink.txids.get(txid, sink.has_note) == sink.has_note
-        kept = sink.layouts.get(txid, set()) if is_release else set()
-        sink.layouts[txid] = kept | {(sink.has_note, sink.is_wide) for _ in new}
+        carried = [row for row in old if only is not None and row[1:3] not in only]
+        is_rewritten = sink.kind in (*KEYED, DIRECT)
+        kept = sink.layouts.get(txid, set()) if is_release or (only is not None and not is_rewritten) else set()
+        sink.layouts[txid] = kept | {(sink.has_note, sink.is_wide) for _ in new + carried * is_rewritten}
+        new += carried
         sink.txids[txid] = sink.txids.get(txid, sink.has_note) if is_release else sink.has_note
         sink.inputs = [row for row in sink.inputs if row not in old] + new
         if sink.kind in KEYED:

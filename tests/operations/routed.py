@@ -20,12 +20,13 @@ from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.writer import Into, Writer, vote_for
 from ratchet.source.offsets import TopicOffsets
 from ratchet.testing import Record
+from ratchet.values.record_set import RecordSet
 from tests.ledger.outputs import outputs_of
 from tests.ledger.staging import records_of
-from tests.proof.timestamps import time_range
+from tests.proof.timestamps import day_of, time_range
 
 from . import deployment, job, specs
-from .job import run_job
+from .job import run_job, selected_days
 from .records import Row
 from .specs import NAME, pipeline
 from .steps import Operator
@@ -101,7 +102,14 @@ def _run_job(operator: RoutedOperator, ledger: Ledger, spec: Pipeline, work: Sli
     """Process each topic's ranges as a separate task."""
     positions = records_of(ledger, work)
     vote = run_job(ledger, spec, _first_topic(work), *arguments)
-    if offsets := [offset for partition, offset in positions if partition == PARTITION]:
+    offsets = [offset for partition, offset in positions if partition == PARTITION]
+    if work.selection:
+        offsets = [offset for offset in offsets if day_of(FOLLOWED, offset - operator.skipped) in selected_days(work)]
+        vote, work = (
+            replace(vote, selected=vote.selected | RecordSet({PARTITION: offsets})),
+            replace(work, selection=None),
+        )
+    if offsets:
         records = [operator.receipt(offset - operator.skipped) for offset in offsets]
         sink = sink_of(spec, operator.route.sinks[0].name)
         with Writer(

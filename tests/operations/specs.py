@@ -157,7 +157,8 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
         sinks=sinks,
         committers=[Committer(function, revisable=COMMITTERS[db.committer])] if db.committer else [],
         on_bad_row="dead_letter",
-        keep_deltas=timedelta(0),
+        # Zero would write no row chunks.
+        keep_deltas=timedelta(microseconds=1),
         max_records=1000,
         slice_records=4,
         max_in_flight=8,

@@ -224,7 +224,8 @@ class Operator(Deployment):
 
     def _run_may_fail(self) -> bool:
         return bool(self.suspects or self.oracle.endangered()) or any(
-            is_release or not self.can_revise(txid) for txid, is_release in self.db.requests
+            is_release or not self.can_revise(txid) or self._may_need_whole(txid)
+            for txid, is_release in self.db.requests
         )
 
     def run(self, deliveries: int | None = None) -> bool:
@@ -321,6 +322,15 @@ class Operator(Deployment):
     def can_revise(self, txid: int) -> bool:
         """Whether none of the documented replay limits applies."""
         return all(map(self._is_available, {txid, *self.oracle.overriding(txid)})) and self.oracle.is_revisable()
+
+    def may_lack_chunks(self, txid: int) -> bool:
+        """Whether an expiry, or an erasure while a sink was removed, may have deleted a transaction's row chunks."""
+        keyed = [sink for sink in self.oracle.written_sinks().values() if sink.kind in KEYED]
+        was_erased = txid in self.db.kept.erased.values()
+        return any(txid <= self.progress.expired or (sink.was_retired and was_erased) for sink in keyed)
+
+    def _may_need_whole(self, txid: int) -> bool:
+        return self.may_lack_chunks(txid) or self.oracle.may_be_unreadable(txid)
 
     def _may_fill(self, txid: int) -> bool:
         return bool(self.oracle.repairs(txid)) or all(map(self._is_available, self.oracle.overriding(txid)))
@@ -446,7 +456,7 @@ class Operator(Deployment):
             may_fail = is_limited or self._run_may_fail() or not all(link.attached for link in self.db.links.values())
             unsafe, earlier = {txid for txid in covered if not self._may_fill(txid)}, begun | self.db.commits
             with self._refusal(may_fail):
-                outcome = self.run_backfill(day, since)
+                outcome = self.run_backfill(day, days, since)
             filled = unsafe & {txid for txid, _ in self.db.commits - earlier}
             assert not filled, f"the backfill replayed {filled}, whose rows an unfillable gap may override"
             may_fail = may_fail or any(txid in covered for txid, _ in self.stopped)
@@ -462,8 +472,10 @@ class Operator(Deployment):
     def _check_backfilled(self, covered: set[int], fresh: set[int]) -> None:
         assert not self.oracle.unfinished() + self.oracle.unplanned(), "the backfill left records uncommitted"
         # Without a transform, the code version determines the rows.
-        old = {txid for txid in covered - fresh if self.db.variant.enriched or self.can_revise(txid)}
-        old |= covered & self.stale_txids(with_gaps=False)
+        possible = {txid for txid in covered if self.can_revise(txid) and not self._may_need_whole(txid)}
+        old = (
+            covered if self.db.variant.enriched else covered & (possible | self.stale_txids(with_gaps=False))
+        ) - fresh
         assert not old, f"the backfill succeeded without replaying {old}"
         for store in self.declared_stores():
             missing = covered & fresh & {change.txid for change in self.oracle.backlog(store)}

@@ -6,6 +6,7 @@ from .keeping import KeepingOperator
 from .kept_oracle import EXPIRED, FOREVER, OFF
 from .machine import APPLIED, REFUSED, perform
 from .servers import Servers
+from .specs import DIRECT
 
 pytestmark = pytest.mark.all
 
@@ -64,3 +65,13 @@ def test_damaged_chunk_keeps_the_old_rows(operator):
 def test_skipped_row_stays_a_gap_after_a_replay_with_the_same_values(operator):
     apply(operator, KEEP, ("die_before_delivery", (2, 2, 2), 0), ("skip_row", STORE), ("recover",), ("replay", 1))
     assert [(gap.subject, gap.cause, gap.txid) for gap in operator.reported_gaps()] == [(STORE, "skipped", 1)]
+
+
+def test_erasure_from_a_sink_with_a_removed_column_needs_whole(postgres, tmp_path):
+    with KeepingOperator(Servers(tmp_path, postgres.ledger_url)) as operator:
+        apply(operator, ("deploy", [(DIRECT, "Parquet files"), ("Accumulate", None)]), KEEP, COMMIT)
+        apply(operator, ("add_column", "sink_0"), COMMIT, ("revert_columns", "sink_0", 1), ERASE, ("run",))
+        later = "erase_records", {"_partition": "1", "_offset": "2"}
+        assert perform(operator, *later) == REFUSED and "--whole" in operator.trace[-1]
+        apply(operator, (*later, True), ("recover",))
+        assert operator.compared["whole erasures"] == 1 and operator.compared["complete erasures"]
