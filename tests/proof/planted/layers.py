@@ -96,6 +96,7 @@ LAYERS = {
     "spark": _SPARK,
     "participants": _PARTICIPANTS,
     "totals": _TOTALS,
+    "corrections": (["ledger/corrections", "operations/corrections"], "tests/{}"),
     "kept records": (["kept_records"], "tests/operations/test_{}.py"),
 }
 

@@ -240,8 +240,8 @@ PLANTS = [
     plant(
         "a revision that was asked for is asked for still when it is begun",
         "protocol/revisions/replays.py",
-        "        dequeue(conn, spec.name, entry.txid)\n",
-        "",
+        "        _remove(conn, entry)\n        return (claim",
+        "        return (claim",
     ),
     plant(
         "a log that was cut is not looked at where nothing is left to plan of it",

@@ -109,8 +109,8 @@ PLANTS = [
     plant(
         "a revision leaves the older rows in a table of the user's own",
         "sinks/user_table.py",
-        "measuring.write(conn, delete(self.target).where(self.target.c._txid == of.txid), of.measurement)",
-        "pass",
+        "taken = self._give_way(conn, of)",
+        "taken = None",
     ),
     plant(
         "a view stays without the columns that are added",
@@ -134,7 +134,7 @@ PLANTS = [
     plant(
         "a release takes the older rows of an Append away",
         "sinks/append_only.py",
-        "        if of.release is not None:\n            return\n",
+        "        if of.release is not None:\n            return None\n",
         "",
     ),
     plant(
@@ -146,8 +146,8 @@ PLANTS = [
     plant(
         "what a release has taken is not counted",
         "protocol/revisions/applied.py",
-        "    if removed:",
-        "    if False:",
+        'for row in revisions if "taken" in (row.applied or {})]',
+        "for row in revisions if False]",
     ),
     plant(
         "a release adds to a delta that somebody has changed",
@@ -167,8 +167,8 @@ PLANTS = [
     plant(
         "a replay that waits gives way to a release",
         "protocol/revisions/replays.py",
-        "where=or_(replays.c.given_up.is_not(None), covers_existing & differs)",
-        "where=or_(replays.c.given_up.is_not(None), differs)",
+        "replay.given_up is None:\n            continue",
+        "replay.given_up is None:\n            _remove(conn, replay)",
         layers=("ledger",),
     ),
     plant(

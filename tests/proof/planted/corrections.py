@@ -1,0 +1,40 @@
+"""Injected bugs in dated replays and erasures."""
+
+from functools import partial
+
+from tests.proof.planted.plant import plant
+
+bug = partial(plant, layers=("corrections", "schedules"))
+
+PLANTS = [
+    bug(
+        "the rows that lose against another of their key are dropped",
+        "sinks/chunks.py",
+        "_encode(sink, rows.filter(has_lost), None)",
+        "None",
+    ),
+    bug(
+        "an erasure marks the code as current",
+        "protocol/revisions/owners.py",
+        "    return sorted(result) or ",
+        "    return [row.revision] * row.is_erasure or sorted(result) or ",
+    ),
+    bug(
+        "a destination receives only the rows of a correction's own writers",
+        "protocol/delivery/rows.py",
+        "if row.is_partial and sink.name in (row.applied or {}):",
+        "if False:",
+    ),
+    bug(
+        "a damaged row is carried",
+        "sinks/keyed.py",
+        "if of.replaced is not None and of.committed is not None and self.has_positions:",
+        "if False:",
+    ),
+    bug(
+        "a dated replay processes the whole transaction",
+        "protocol/revise.py",
+        "if is_repair or not partly_selected(conn, spec, [txid], periods):",
+        "if is_repair or periods:",
+    ),
+]
