@@ -1,4 +1,4 @@
-"""Kills a process before and after each durable step of keeping, copying, deleting and erasing records.
+"""Kills a process before and after each durable step of keeping, copying, deleting, erasing and correcting records.
 
 The processes run the code of Spark's tasks, Airflow's tasks and the commands on PostgreSQL, with a simulated topic.
 Each trial starts from a copy of the same database, and ends with a replay while the topic is unreadable.
@@ -14,7 +14,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
+from io import BytesIO
 from itertools import count
 from typing import Any, Self
 from unittest.mock import patch
@@ -22,17 +23,19 @@ from uuid import uuid4
 
 import psycopg
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from sqlalchemy import make_url
 
 from ratchet import Accumulate, Append, Json, Pipeline, Topic
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.work import OffsetRange, SliceWork, Vote
 from ratchet.operate import actions
 from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.kept import deletion
 from ratchet.operate.migrate import migrate
-from ratchet.operate.replays import replay
+from ratchet.operate.replays import plan, replay
 from ratchet.testing import Record, Sandbox
 from tests.proof.kept_records import UNLIMITED, SimulatedKafka, batch_at, maintain_kept
 from tests.proof.witness.chunks import CHUNKS, ERASURES, positions_in
@@ -60,7 +63,7 @@ RECORDS = [Record({"cents": -(7**n), "at": f"2025-03-0{n + 1}T23:30:00Z"}, name)
 FIRST, SECOND, ERASED = {1: [0, 1, 2]}, {2: [3, 4, 5]}, {1: [1], 2: [3, 5]}
 """Offsets by txid."""
 BOTH = FIRST | SECOND
-WRITES = re.compile(r"(INSERT|UPDATE|DELETE) ratchet\.(kept_|record_erasures|event_ranges)")
+WRITES = re.compile(r"(INSERT|UPDATE|DELETE) ratchet\.(kept_|row_chunks|record_erasures|event_ranges)")
 
 
 class Payments(Sandbox):
@@ -112,6 +115,22 @@ class Payments(Sandbox):
         if not self.query(ERASURES):
             erase_records(self._ledger, self.spec, {"customer": "Zoë"}, *AUDIT)
         self.commit()
+
+    def replay_day(self) -> None:
+        if not self.query("select from ratchet.replays union all select from ratchet.transactions where revision > 0"):
+            day = Period(datetime(2025, 3, 2, tzinfo=UTC), datetime(2025, 3, 3, tzinfo=UTC))
+            with self._ledger.snapshot() as conn:
+                selected = plan.plan(conn, self.spec, plan.Selection(day))
+            plan.queue(self._ledger, self.spec, selected, *AUDIT)
+        self.commit()
+        assert self.query("select owners from ratchet.transactions where revision > 0") == [{"owners": [0, 1]}]
+
+    def in_row_chunks(self) -> dict[int, list[int]]:
+        offsets = dict[int, list[int]]()
+        for chunk in self.query("select txid, data from ratchet.row_chunks"):
+            rows = pq.read_table(BytesIO(chunk["data"]), use_threads=False)
+            offsets[chunk["txid"]] = sorted(offsets.get(chunk["txid"], []) + rows["_offset"].to_pylist())
+        return offsets
 
     def kept(self) -> dict[int, list[int]]:
         offsets = {row["txid"]: [] for row in self.query("select txid from ratchet.kept_manifests")}
@@ -168,6 +187,11 @@ SCENARIOS = {
         ["UPDATE ratchet.kept_manifests", "INSERT ratchet.replays", "mark_replayed", "mark_complete"],
         setup=Payments.prepare_replay,
     ),
+    "dated replay": Scenario(
+        Payments.replay_day,
+        [(BOTH, BOTH)],
+        ["INSERT ratchet.replays", "INSERT ratchet.row_chunks", "cast_vote: COMMIT", "DELETE ratchet.row_chunks"],
+    ),
 }
 
 
@@ -212,6 +236,7 @@ def run_trial(template: str, armoury: Armoury, name: str, point: Point | None) -
         scenario.action(pipeline)
         pipeline.maintain()
         assert (pipeline.kept(), pipeline.loaded()) == scenario.states[-1], point
+        assert pipeline.in_row_chunks() == scenario.states[-1][1], point
         assert all(chunk["is_named"] for chunk in pipeline.query(CHUNKS)), point
         assert all(erasure["is_complete"] for erasure in pipeline.query(ERASURES)), point
         if kept := scenario.states[-1][0]:
