@@ -100,6 +100,7 @@ SEQUENCES = {
         [("load", ANN._replace(shipped=2)), BOTH, ("expire",), ("change", {"reads_shipped": True}), ("backfill", 2)],
         INCOMPLETE,
     ),
+    "other format and a reloaded route": (ROUTED, [DAYS, WIDEN, ("reload_route", False), ("backfill", 1)], COMPLETE),
     "removed route": (ROUTED, [("load", ANN, REFUND), ("remove_route",), ERASE], COMPLETE),
     "postponed reload": (
         ROUTED,

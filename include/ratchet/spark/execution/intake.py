@@ -264,7 +264,8 @@ class Intake:
         if not self.routes:
             return None if (intake := earlier(self)) is self else intake
         routes = {topic: earlier(route) for topic, route in self.routes.items()}
-        return None if all(routes[topic] is self.routes[topic] for topic in routes) else replace(self, routes=routes)
+        is_same = all(routes[topic] is self.routes[topic] for topic in routes)
+        return None if is_same else replace(self, routes=routes, sink_starts={})
 
     def whole_rows(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
         """Yield the rows and deletions of those records that take no value from an earlier one.
