@@ -3,12 +3,15 @@
 import re
 from datetime import timedelta
 
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
 import pytest
 
 from ratchet import Append, Files
 from ratchet.errors import NotRevisable, ReplayLoss
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.snapshot.given_up import GivenUp, with_current_advice
+from ratchet.protocol.expire import expire
 from ratchet.protocol.revisions.eligibility import Eligibility
 from tests.ledger.corrections.shop import ANN, BOB, COLUMNS, SINKS, declare, order
 
@@ -18,10 +21,11 @@ ORDERS = [order(1, ANN, 1), order(2, BOB, 2)]
 
 
 def test_replay_completes_an_erasure_from_a_damaged_store(shop, tmp_path):
-    sink = Append("orders", columns=COLUMNS, into=Files(str(tmp_path / "orders"), format="json"))
+    sink = Append("orders", columns=COLUMNS, into=Files(str(tmp_path / "orders")))
     box = shop(ORDERS, declare([sink]), deliver=True)
-    for path in (each for each in tmp_path.rglob("*.json*") if BOB in each.read_text()):
-        path.write_text(path.read_text().replace(BOB, "eve@example.org"))
+    (path,) = tmp_path.rglob("*.parquet")
+    rows = pq.read_table(path)
+    pq.write_table(rows.filter(pc.equal(rows["customer"], ANN)), path)
     box.erase_records(customer=ANN)
     with pytest.raises(NotRevisable) as error:
         box.commit()
@@ -32,7 +36,7 @@ def test_replay_completes_an_erasure_from_a_damaged_store(shop, tmp_path):
 
 def test_verify_allows_for_the_chunks_that_an_expiry_deleted(shop):
     box = shop(ORDERS, declare([Append("orders", columns=COLUMNS, keep=timedelta(microseconds=1)), SINKS[3]]))
-    box.maintain()
+    assert list(expire(box.ledger, box.spec))
     assert box.query("select * from ratchet.row_chunks") == []
     box.deploy(declare([SINKS[3]]))
     assert box.verify() == []
