@@ -112,11 +112,11 @@ SEQUENCES = {
 
 
 def test_corrections_change_only_the_selected_records(postgres):
-    # Bob's order hides Ann's last one, and Ann's first order hides all others from the First.
-    steps = [(*DAYS[:-2], Order("a", "bob", paid=2)), FEE, ("backfill", 1), RATE, ("erase_customer", "bob")]
+    # Ann's second order is only in a row chunk until the erasure of Bob's uncovers it.
+    steps = [(*DAYS[:-2], Order("a", "bob", paid=2)), FEE, ("backfill", 0), RATE, ("erase_customer", "bob")]
     with Operator(postgres.ledger_url, KEYED) as operator:
         assert [operator.perform(*step) for step in steps][:-1] == [COMPLETE] * 4, "\n".join(operator.trace)
-        assert {(row.offset, row.amount) for row in operator.now.rows[UPSERT]} == {(1, 101)}
+        assert {(row.offset, row.amount) for row in operator.now.rows[UPSERT]} == {(1, 1)}
         assert operator.now.stale == {1} and operator.verify() == []
 
 
