@@ -204,7 +204,7 @@ class KeepingOperator(Operator):
         matches = oracle.matches(conditions)
         txids = {*matches.values(), *oracle.unreplayed()}
         may_refuse = kept.damaged or not (kept.txids and oracle.is_revisable() and all(map(self.can_revise, txids)))
-        unreadable = set(filter(oracle.may_be_unreadable, txids))
+        unreadable = set(filter(self.may_be_unreadable, txids))
         may_refuse = may_refuse or any(map(self.may_lack_chunks, txids)) or (unreadable and not whole)
         # The command queues the stopped replays of earlier erasures again.
         self.db.requests += [(txid, False) for txid in sorted(oracle.unreplayed())]

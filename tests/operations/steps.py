@@ -329,8 +329,12 @@ class Operator(Deployment):
         was_erased = txid in self.db.kept.erased.values()
         return any(txid <= self.progress.expired or (sink.was_retired and was_erased) for sink in keyed)
 
+    def may_be_unreadable(self, txid: int) -> bool:
+        has_two_phase = any("TwoPhase" in self.kinds[store] for store in self.declared_stores())
+        return has_two_phase or self.oracle.may_be_unreadable(txid)
+
     def _may_need_whole(self, txid: int) -> bool:
-        return self.may_lack_chunks(txid) or self.oracle.may_be_unreadable(txid)
+        return self.may_lack_chunks(txid) or self.may_be_unreadable(txid)
 
     def _may_fill(self, txid: int) -> bool:
         return bool(self.oracle.repairs(txid)) or all(map(self._is_available, self.oracle.overriding(txid)))
