@@ -17,6 +17,7 @@ from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.effects import effects_of_commits
+from ratchet.operate.replays import replay
 from ratchet.operate.runs.outcome import describe_commit, finish
 from ratchet.protocol.compact import compact
 
@@ -63,13 +64,12 @@ def late(load):
     return box
 
 
-def test_note_names_the_other_date(late):
+def test_note_names_only_the_requested_date(late):
     outcome = run(late, late.backfill(11), Period(day(11), day(12)))
     assert merged(None, pack(outcome.lines)).splitlines() == [
         "ratchet: Backfill of 2025-03-11 00:00 until 2025-03-12 00:00 (UTC): complete.",
-        "- WARNING: lines also changed outside the requested dates: 2025-03-13 (2 rows).",
-        "- lines: 4 rows changed, by sold_at: 2025-03-11, 2025-03-13.",
-        "- daily: at most 3 rows changed, by day: 2025-03-11, 2025-03-13.",
+        "- lines: 2 rows changed, by sold_at: 2025-03-11.",
+        "- daily: at most 2 rows changed, by day: 2025-03-11.",
         "- Replayed transactions 1, 3.",
         f"- Code version: {late.spec.code_hash}.",
     ]
@@ -80,12 +80,14 @@ def test_note_names_the_other_date(late):
 def test_no_warning_about_a_sibling_runs_date(late, requested):
     created = datetime.now(UTC)
     for number in 11, 13:
-        note = " ".join(run(late, late.backfill(number, created), requested).lines)
+        note = " ".join(run(late, late.backfill(number, created, of=(11, 13)), requested).lines)
         assert "by sold_at: 2025-03-11, 2025-03-13." in note and "WARNING" not in note
 
 
 @slow
 def test_asset_event_has_the_dates(late):
+    # A replay by txid that is queued meanwhile absorbs the dated one.
+    replay.ask(late._ledger, late.spec, 3, 3, *AUDIT)
     runner = late.runner("dates")
     runner.submit(runner.plan_period(Period(day(11), day(12)), None, load=False), "a test")
     assert "outside the requested dates: 2025-03-13" in late.complete(runner)[1]
@@ -110,7 +112,7 @@ def test_asset_event_has_the_dates(late):
 
 
 @slow
-def test_erasure_counts_other_changed_rows(load, monkeypatch):
+def test_erasure_counts_only_the_erased_rows(load, monkeypatch):
     box = load(with_lookup(keep_records="forever"), [sale(1, 1), sale(2, 3), sale(3, 3), sale(4, 5)])
     for number in 2, 3:
         monkeypatch.setitem(PRICES, number, 7)
@@ -118,7 +120,7 @@ def test_erasure_counts_other_changed_rows(load, monkeypatch):
     box.commit()
     with box._ledger.begin() as conn:
         note = " ".join(describe_commit(box._ledger, box.spec, read_transaction(conn, "sales", 1, 1)))
-    assert "lines: 3 rows changed, by sold_at: 2025-03-01, 2025-03-03." in note
+    assert "lines: 1 row changed, by sold_at: 2025-03-01." in note
     assert "lines 4 → 3" in note and note.count("→") == 1
 
 

@@ -30,7 +30,7 @@ def box(postgres, monkeypatch, tmp_path):
 
 def prepare(box):
     """Prepare a replay of transaction 1, after an attempt that wrote its rows but never voted."""
-    begun = box.backfill(1).begin()
+    begun = box.backfill(1, of=(1, 2)).begin()
     box._job(take_try(box._ledger, box.spec, begun.claim, 0))
     box.process(begun)
     return begun.claim

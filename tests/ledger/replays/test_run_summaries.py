@@ -5,7 +5,6 @@ import pytest
 from ratchet import Accumulate, Append, First, Json, Pipeline, Topic
 from ratchet.errors import RecordsLost
 from ratchet.ledger import requests
-from ratchet.ledger.records import record_erasures
 from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.replays import release, replay
 from ratchet.operate.runs.cancellation import cancel_replays
@@ -13,6 +12,7 @@ from ratchet.operate.runs.outcome import describe_commit, finish
 from ratchet.protocol.failures import errors_recorded
 from ratchet.protocol.planning.follow_up_runs import asked_revision
 from ratchet.protocol.process import process_slice
+from ratchet.protocol.revisions import replays
 from ratchet.protocol.votes import take_try
 from ratchet.sinks import bulk_merge
 from ratchet.testing import Record
@@ -52,7 +52,7 @@ def test_span_and_changed_sinks(box):
     box.deploy(declare("fee bigint from correct"))
     _, summary = box.complete(box.backfill(9))
     assert "timestamps from 2025-03-01 01:00 until 2025-03-09 01:00:01 (Europe/Berlin)" in summary
-    assert "sales: 2 rows changed. fees: 1 row changed. Unchanged: ids, counts, visits." in summary
+    assert "sales: 1 row changed. fees: 1 row changed. Unchanged: ids, counts, visits." in summary
     assert "dead letters" not in summary
     assert "Unchanged: sales, ids, counts, fees, visits." in box.complete(box.backfill(9, clear=1))[1]
     _, summary = box.complete(box.backfill(15))
@@ -163,8 +163,9 @@ def test_cancelling_a_backfill_spares_erasures(box):
         box.commit([sale(number, on=1)])
     runner = box.backfill(1)
     with box._ledger.begin() as conn:
-        record_erasures.record(conn, "sales", 1, 1, [(0, 0)], *AUDIT)
-    assert cancel_replays(box._ledger, runner.run) == [2]
+        replays.enqueue(conn, box.spec, [1], *AUDIT, periods=())
+    assert cancel_replays(box._ledger, runner.run) == [1, 2]
+    assert box.query("select txid, isempty(periods) from ratchet.replays") == [{"txid": 1, "isempty": True}]
 
 
 @pytest.mark.slow
