@@ -35,7 +35,7 @@ def show(
         # A spec whose transform is missing has no code version to compare.
         with suppress(SpecError):
             if summary := summaries(conn, spec, [txid]).get(txid):
-                details = replace(details, stale=summary.stale, missing_sinks=summary.missing_sinks)
+                details = replace(details, code=summary.code, stale=summary.stale, missing_sinks=summary.missing_sinks)
     if as_json:
         print_json(asdict(details))
     else:

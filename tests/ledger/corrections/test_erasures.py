@@ -7,6 +7,8 @@ import pytest
 from ratchet import Append, Condition, Files
 from ratchet.errors import NotRevisable
 from ratchet.operate.replays.preview import preview
+from ratchet.operate.snapshot.transaction import transaction
+from ratchet.protocol.planning.follow_up_runs import asked_revision
 from tests.ledger.corrections.shop import ANN, BOB, COLUMNS, SINKS, declare, order
 
 ORDERS = [order(1, BOB, 1, 1), order(1, ANN, 2, 2), order(2, ANN, 1, 3), order(2, BOB, 2, 4), order(3, BOB, 3, 5)]
@@ -75,3 +77,13 @@ def test_chunks_of_a_removed_sink_go_at_once(shop):
     box.deploy(declare(SINKS[:1]))
     box.erase_records(customer=ANN)
     assert box.query("select * from ratchet.row_chunks") == []
+
+
+def test_erasure_is_not_credited_to_the_deployed_code(shop):
+    box = shop([order(1, ANN, 1), order(2, BOB, 2)])
+    loaded = box.spec.code_hash
+    box.deploy(declare(transform="convert_again"))
+    box.erase_records(customer=ANN)
+    assert asked_revision(box.ledger, box.spec).message.startswith("Erasure from transaction 1")
+    box.commit()
+    assert transaction(box.ledger, "shop", 1).code == loaded != box.spec.code_hash

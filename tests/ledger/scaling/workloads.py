@@ -178,14 +178,17 @@ class Workload(Sandbox):
             yield "record erasure", partial(erase_records, self._ledger, self.spec, key, *AUDIT, dry_run=True)
         if isinstance(sink, Append) and not sink.is_direct:
             yield "row erasure", partial(erase, self._ledger, self.spec, sink.name, {"customer": "4"}, *AUDIT)
+            yield "delivery of the erasure", self.maintain
         elif sink.is_compacted:
             yield "compaction", self._compact
         yield "verify", partial(self._check, 1)
 
     def _check(self, since: int) -> None:
-        assert not [
-            fault for check in verify(self._ledger, self.spec, since, opens=self._open) for fault in check.faults
-        ]
+        assert not (
+            faults := [
+                fault for check in verify(self._ledger, self.spec, since, opens=self._open) for fault in check.faults
+            ]
+        ), faults
 
     def _compact(self) -> None:
         expired = self.spec.model_copy(update={"keep_deltas": timedelta(0), "keep_records": None})

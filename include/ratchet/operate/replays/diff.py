@@ -219,7 +219,8 @@ def _replaced(
     # A key that is new to this transaction may already have a row from another.
     rows = {each.sink: each.before + (each.added if each.counts == "keys" else 0) for each in compared}
     for sink in sinks:
-        if sink.is_direct and (committed := voted_of(conn, spec.name, sink, txid)):
+        # A destination replaces all rows of a transaction, even if only some have changed.
+        if not sink.key_columns and (committed := voted_of(conn, spec.name, sink, txid)):
             rows[sink.name] = committed.rows
     return {
         destination.address: rows.get(sink.name, 0)

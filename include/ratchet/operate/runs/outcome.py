@@ -108,7 +108,7 @@ def preview(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
     covered = describe_span(conn, spec, request.txids) if request.txids else "no committed transaction"
     lines = [f"{_title(spec, request)} covers {covered}.", *_clock(spec, request)]
     if request.txids and (line := read_line(conn, spec.name)):
-        lines.append(f"Rows before the replay: {describe_rows(conn, spec, request.txids)}.")
+        lines.append(f"Rows of these transactions before the replay: {describe_rows(conn, spec, request.txids)}.")
         lines += [f"{warning}." for warning in lookup_warning(spec)]
         if refusals := Eligibility(conn, spec, line, periods=request.selected).refusals(request.txids):
             lines.append(f"Not replayable: {spans(refusals)} ({clause(refusals[min(refusals)].message)}).")
@@ -192,18 +192,19 @@ def _replays(
     conn: Connection, spec: Pipeline, request: Request, coverage: Coverage, requested: Period | None
 ) -> tuple[dict[str, RowChanges], list[str]]:
     changes, lines, own = dict[str, RowChanges](), list[str](), own_commits(conn, request)
-    replayed = set[int]()
+    replayed, is_erasure = set[int](), False
     starts = (read_transaction(conn, spec.name, *commit).opened_at for commit in own)
     if request.txids and (since := request.since or min(starts, default=None)):
         revisions = replays_since(conn, spec.name, request.txids, since)
         changes, replayed = combined_changes(spec, revisions), {row.txid for row in revisions}
+        is_erasure = bool(revisions) and all(row.is_erasure for row in revisions)
         lines += describe_same_code(conn, spec, [row.txid for row in revisions], since) if request.period else []
         lines += describe_replays(conn, spec, request.txids, since, requested)
     if done := set(coverage.having(Status.DONE)).intersection(request.txids):
         by_others = done - {txid for txid, _ in own}
         overlap = ", so the counts above overlap with theirs" if by_others & replayed else ""
         shared = f" Other runs processed {spans(by_others)}{overlap}." if by_others else ""
-        lines.append(f"Code version: {spec.code_hash}.{shared}")
+        lines.append(("An erasure runs no code." if is_erasure else f"Code version: {spec.code_hash}.") + shared)
     if kept := coverage.having(Status.UNAFFECTED):
         lines.append(f"Kept {spans(kept)}, which came from the current code version and cannot be replayed.")
     return changes, lines

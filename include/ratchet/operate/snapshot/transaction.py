@@ -19,6 +19,8 @@ from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.operate.snapshot.result import Result, letters_before, result_of, rows_of
 from ratchet.operate.snapshot.status import Standing, statuses
 from ratchet.operate.snapshot.versions import TimeRange, time_ranges_of
+from ratchet.protocol.revisions.owners import owners_of
+from ratchet.protocol.revisions.repair import is_repair
 from ratchet.protocol.revisions.replays import IN_ORDER
 from ratchet.spec.event_time import EventColumn
 
@@ -147,7 +149,7 @@ class TransactionDetails:
 
     `applied` is the last committed revision, and `result` is the visible result including releases. Both are None if
     nothing is visible. `standing` explains why the transaction or its newest revision is waiting, or is None if it is
-    finished. `pause` is the pipeline's pause. `code` is the visible result's code version. `stale` compares it with
+    finished. `pause` is the pipeline's pause. `code` is that result's oldest code version. `stale` compares it with
     the spec, and is None if that was not possible.
     """
 
@@ -219,7 +221,7 @@ def read(conn: Connection, pipeline: str, txid: int, column: EventColumn | None 
         Replay.one_or_none(conn.execute(request)),
         history,
         time_ranges_of(conn, pipeline, [txid], column).get(txid),
-        next((row.code_hash for row in rows if result and row.revision == result.revision), None),
+        next((row.code_hash for row in owners_of(conn, pipeline, txid) if result and not is_repair(row.applied)), None),
     )
 
 

@@ -64,12 +64,12 @@ class AskedRevision:
     reason: str = field(default="", compare=False)
     entry: str = field(default="", compare=False)
     """Identifies the entry in the queue."""
-    is_release: bool = False
+    kind: str = "replay"
 
     @property
     def message(self) -> str:
-        work = "Release of dead letters" if self.is_release else "Replay"
-        return f"{work} of transaction {self.txid}, requested by {self.who}: {self.reason[:300]}"
+        work = {"release": "Release of dead letters of", "erasure": "Erasure from"}.get(self.kind, "Replay of")
+        return f"{work} transaction {self.txid}, requested by {self.who}: {self.reason[:300]}"
 
 
 Wanted = AbandonedWork | WaitingRecords | AskedRevision
@@ -167,6 +167,4 @@ def asked_revision(ledger: Ledger, spec: Pipeline) -> AskedRevision | None:
         replay = replays.next_due(conn, spec.name)
     if replay is None:
         return None
-    return AskedRevision(
-        replay.txid, replay.who, replay.reason, str(replay.at.timestamp()), replay.releases is not None
-    )
+    return AskedRevision(replay.txid, replay.who, replay.reason, str(replay.at.timestamp()), replay.kind)
