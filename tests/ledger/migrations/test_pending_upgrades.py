@@ -13,15 +13,25 @@ from ratchet.protocol.commit import commit
 
 from ..staging import SPEC, Log, a_try, prepare, start
 
+BACK_TO_0027 = """
+alter table ratchet.pipelines drop upgrade_pending, drop field_history;
+alter table ratchet.slices drop field_history, drop selected;
+alter table ratchet.targets drop changes;
+drop table ratchet.row_chunks;
+alter table ratchet.transactions drop periods, drop owners;
+alter table ratchet.requests drop periods;
+alter table ratchet.replays drop periods, drop constraint replays_pkey,
+    add primary key (pipeline, txid), add constraint replays_in_order unique (pipeline, id);
+alter table ratchet.record_erasures drop old_files;
+update ratchet.alembic_version set version_num = '0027_change_cursor'
+"""
+
 
 def upgrade_after(ledger, statement, **values):
     """Change a ledger at revision 0027, and upgrade its schema without any spec."""
     with ledger.begin() as conn:
         conn.execute(text(statement), values)
-        conn.execute(text("alter table ratchet.pipelines drop upgrade_pending, drop field_history"))
-        conn.execute(text("alter table ratchet.slices drop field_history"))
-        conn.execute(text("alter table ratchet.targets drop changes"))
-        conn.execute(text("update ratchet.alembic_version set version_num = '0027_change_cursor'"))
+        conn.exec_driver_sql(BACK_TO_0027)
     migrate(ledger.url, [])
 
 
