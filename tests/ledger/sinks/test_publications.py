@@ -117,7 +117,7 @@ def test_doctor_names_the_remedies(sandbox, partitions):
     box.query(f"{PUBLISH} with (publish_via_partition_root)")
     *missing, exposed = findings(box)
     assert [each.severity for each in missing] == ["fault", "warning"]
-    assert "everything includes 4 tables with rows that may never be committed" in exposed.what
+    assert "everything includes 5 tables with rows that may never be committed" in exposed.what
     for finding in missing:
         box.query(finding.remedy.split("`")[1])
     box.commit(records(1))
