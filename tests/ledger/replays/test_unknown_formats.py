@@ -3,7 +3,7 @@
 import pytest
 
 from ratchet import Append, Json, Pipeline, Route, Topic
-from ratchet.errors import NotRevisable, ReplayLoss
+from ratchet.errors import ReplayLoss
 from ratchet.operate.replays import replay
 from ratchet.testing import Record
 from tests.formats.lines import Lines
@@ -62,15 +62,11 @@ def test_a_release_needs_consent(loaded):
 
 
 @pytest.mark.slow
-def test_an_erasure_changes_nothing_until_the_replay_has_run(postgres):
+def test_an_erasure_needs_no_earlier_format(postgres):
     with ErasingSandbox(shop(Json("id int"), keep_records="forever"), postgres.ledger_url) as box:
         box.commit(RECORDS)
         forget_formats(box)
         box.deploy(shop(Json("id int, w int"), keep_records="forever"))
-        with pytest.raises(NotRevisable, match="nothing was erased.*replay shop --from 1 --to 1 --accept-loss"):
-            box.erase_records(id=1)
-        box.replay(1, accept_loss=True)
-        assert column(box, "id") == [1, 2]
         box.erase_records(id=1)
         box.commit()
         assert column(box, "id") == [2]
