@@ -82,7 +82,7 @@ configs:
       spark.log.level WARN
 
 x-ratchet: &ratchet
-  image: ratchet:0.4.0
+  image: ratchet:0.5.0
   init: true
   restart: unless-stopped
   working_dir: /opt/ratchet
