@@ -8,5 +8,5 @@ def get_provider_info() -> dict[str, str]:
     return {
         "package-name": "airflow-provider-ratchet",
         "name": "ratchet",
-        "description": "Loads Kafka topics into PostgreSQL exactly once, using Airflow and Spark.",
+        "description": "Loads Kafka topics into PostgreSQL, Delta Lake and Iceberg exactly once.",
     }

@@ -307,6 +307,18 @@ def test_a_declared_time_zone_can_move_expired_records(load, scan_expired):
 
 
 @slow
+@pytest.mark.parametrize(
+    ("patterns", "unknown"), [(["%d/%m/%Y"], (1,)), (["%m/%d/%Y", "%Y%m%d"], ()), ([], ())], ids=["swap", "add", "drop"]
+)
+def test_a_replaced_time_pattern_can_move_expired_records(load, scan_expired, patterns, unknown):
+    columns = "v int, at timestamp"
+    box = load(with_format(Json(columns, time_patterns=["%m/%d/%Y"]), keep_records=None), [sale(4, at="05/03/2025")])
+    box.deploy(with_format(Json(columns, time_patterns=patterns)))
+    scan_expired(box)
+    assert overlap(box, "2025-03-05") == Overlap(unknown=unknown)
+
+
+@slow
 def test_a_new_route_leaves_the_dates_of_expired_records(load, scan_expired):
     first = declare(keep_records=None)
     box = load(first, [sale(2)])

@@ -22,14 +22,20 @@ _T = transactions.c
 
 
 class _Field(NamedTuple):
-    """How a topic's time column is read. Both parts are empty if the topic has no such column."""
+    """How a topic's time column is read. All parts are empty if the topic has no such column."""
 
     type: tuple[object, ...] = ()
     locations: frozenset[Location] = frozenset()
+    patterns: frozenset[str] = frozenset()
+
+    def gives_times_of(self, earlier: _Field, aliases: frozenset[Location]) -> bool:
+        # A value that two patterns read differently is rejected, so only a replaced pattern can change a time.
+        has_same_patterns = earlier.patterns <= self.patterns or self.patterns <= earlier.patterns
+        return earlier.type == self.type and earlier.locations <= aliases and has_same_patterns
 
 
 class TimeFields:
-    """Finds the results that read a column from another field, or with another type, unit or time zone.
+    """Finds the results that read a column from another field, or with another type, unit, pattern or time zone.
 
     Two names are the same field if a code version has listed both, as a rename does. Unlike `FormatMapping`, which
     compares two declarations to find lost values, this still holds after the old name is removed. A result whose
@@ -78,9 +84,7 @@ class TimeFields:
             aliases = _aliases(current, earlier.values())
             for code_hash, field in earlier.items():
                 # Only a route can be dated without the column. Otherwise a later scan has found the times.
-                if (field.type or self._spec.routes) and not (
-                    field.type == current.type and field.locations <= aliases
-                ):
+                if (field.type or self._spec.routes) and not current.gives_times_of(field, aliases):
                     changed.add((code_hash, source.title))
         return changed
 
@@ -88,10 +92,10 @@ class TimeFields:
 def _field_of(source: Topic, name: str) -> _Field:
     for column in (each for each in source.columns if each.name == name):
         kind, options = column.type, options_of(source.key if column in source.key_columns else source.value)
-        # CloudEvents has the zone on the format of its data.
-        zone = options.get("data", options).get("timezone")
-        meaning = (kind.unit, zone) if isinstance(kind, Timestamp) else (str(kind),)
-        return _Field(meaning, frozenset(locations_of(source, column)))
+        # CloudEvents has these options on the format of its data.
+        options = options.get("data", options)
+        meaning = (kind.unit, options.get("timezone")) if isinstance(kind, Timestamp) else (str(kind),)
+        return _Field(meaning, frozenset(locations_of(source, column)), frozenset(options.get("time_patterns", ())))
     return _Field()
 
 

@@ -146,8 +146,8 @@ def _by_event_time(
     ]
     if moved:
         warnings.append(
-            f"WARNING: {column.name} had another source field, type or time zone in {spans(moved)}. If the field "
-            "was only renamed, list both names in the format, as in `from new_name or old_name`."
+            f"WARNING: {column.name} had another source field, type, pattern or time zone in {spans(moved)}. If the "
+            "field was only renamed, list both names in the format, as in `from new_name or old_name`."
         )
     if unmoved := set(assumed) - moved:
         warnings.append(
