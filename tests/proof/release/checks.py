@@ -19,7 +19,11 @@ class Step:
 
 Checks = Mapping[str, list[Step]]
 _PYTEST = {"tests": r"(\d+) passed", "skipped": r"(\d+) skipped"}
-_JOURNAL = {"tests": r"^journal: (\d+) passed", "skipped": r"^journal: .* (\d+) skipped"}
+_JOURNAL = {
+    "tests": r"^journal: (\d+) passed",
+    "skipped": r"^journal: .* (\d+) skipped",
+    "passed on an earlier build": r"^journal: .* (\d+) passed on an earlier build",
+}
 
 
 def _parts(count: int, command: str, figures: Mapping[str, str]) -> list[Step]:

@@ -3,11 +3,13 @@
 A module that has changed is repeated whole.
 An unfinished or failed one continues with the tests that have not passed.
 If one of those fails, the omitted tests run again next time, because tests may depend on their order.
+A retry of the release check also omits the tests that passed on earlier builds of this version, and counts them.
 """
 
 from __future__ import annotations
 
 import json
+import os
 from collections import Counter
 from collections.abc import Generator, Iterable
 from hashlib import sha256
@@ -19,7 +21,7 @@ import pytest
 from tests.durations import module_of
 from tests.sidebyside import FAULTS, group_of, grouped
 
-from .results import source_hash, write_entries
+from .results import RETRY_VARIABLE, project_version, source_hash, write_entries
 
 Entries = dict[str, dict[str, Any]]
 
@@ -41,7 +43,7 @@ def _unit_of(nodeid: str) -> str:
 class Journal:
     def __init__(self, root: Path, path: Path, worker: dict[str, Any] | None):
         self._root, self._path, self._is_worker = root, path.absolute(), worker is not None
-        self._source = source_hash(root)
+        self._source, self._version = source_hash(root), project_version(root)
         self._earlier: Entries = worker["journal"] if worker else self._read()
         self._entries = dict(self._earlier)
         self._units: dict[str, list[str]] = {}
@@ -54,10 +56,12 @@ class Journal:
 
     def _read(self) -> Entries:
         stored: Entries = json.loads(self._path.read_text()) if self._path.exists() else {}
+        is_retry = bool(os.environ.get(RETRY_VARIABLE))
         return {
             unit: entry
             for unit, entry in stored.items()
-            if entry["source"] == self._source and (self._root / module_of(unit)).exists()
+            if entry["source"] == self._source or (is_retry and entry.get("version") == self._version)
+            if (self._root / module_of(unit)).exists()
             if "done" not in entry or entry.get("module") == self._module_digest(unit)
         }
 
@@ -108,10 +112,12 @@ class Journal:
 
     def _record(self, unit: str) -> None:
         done = {test: self._outcomes[test] for test in self._units[unit] if test in self._outcomes}
+        earlier = self._earlier.get(unit, {})
+        build = {"source": earlier["source"] if earlier.get("done") else self._source, "version": self._version}
         if len(done) == len(self._units[unit]):
-            self._entries[unit] = {"source": self._source, "tests": self._digests[unit], **Counter(done.values())}
+            self._entries[unit] = {**build, "tests": self._digests[unit], **Counter(done.values())}
         else:
-            self._entries[unit] = {"source": self._source, "module": self._module_digest(unit), "done": done}
+            self._entries[unit] = {**build, "module": self._module_digest(unit), "done": done}
         write_entries(self._path, self._entries)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
@@ -120,4 +126,6 @@ class Journal:
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
         passed, skipped = (sum(entry.get(key, 0) for entry in self._entries.values()) for key in ("passed", "skipped"))
-        terminalreporter.write_line(f"journal: {passed} passed, {skipped} skipped")
+        earlier = sum(entry.get("passed", 0) for entry in self._entries.values() if entry["source"] != self._source)
+        note = f", {earlier} passed on an earlier build" if earlier else ""
+        terminalreporter.write_line(f"journal: {passed} passed, {skipped} skipped{note}")

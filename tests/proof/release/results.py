@@ -13,6 +13,7 @@ from pathlib import Path
 # These change while tests run, so they are outside `tests`: a preview fails if its transform's package changes.
 FILE = ".ci/release/results.json"
 JOURNAL = ".ci/release/journal.json"
+RETRY_VARIABLE = "RATCHET_RELEASE_RETRY"
 PRODUCT = ("include", "dags", "jobs", "plugins", "requirements.txt")
 
 
@@ -24,9 +25,9 @@ class Result:
     command: str
     passed: bool
     seconds: int
-    """The sum of all attempts on this source, because an attempt may resume an earlier one."""
+    """The sum of all attempts, because an attempt may resume an earlier one."""
     failed_attempts: int
-    """On this source, including this attempt."""
+    """Including this attempt."""
     figures: dict[str, int]
     failures: list[str]
     unexercised: list[str]

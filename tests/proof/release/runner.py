@@ -16,7 +16,7 @@ import psutil
 from ratchet.dev.stack.server import end
 
 from .checks import Checks, Step
-from .results import Result, git, load, project_version, save, source_hash
+from .results import RETRY_VARIABLE, Result, git, load, project_version, save, source_hash
 from .table import recorded
 
 STATE = ".state/release"
@@ -35,15 +35,19 @@ def log_of(source: str, check: str, step: str, attempt: int) -> Path:
 
 
 def run(root: Path, checks: Checks, *, retry: bool = False) -> None:
-    """Record each step as it ends, and continue after a failure. Only `retry` repeats a failed step."""
-    source = source_hash(root)
+    """Record each step as it ends, and continue after a failure.
+
+    Only `retry` repeats a failed step. It also keeps what has passed on earlier builds of this version.
+    """
+    source, version = source_hash(root), project_version(root)
     for check, steps in checks.items():
         for step in steps:
-            done = {name: each for name, each in recorded(check, steps, load(root)).items() if each.source == source}
-            previous = done.get(step.name)
+            previous = recorded(check, steps, load(root)).get(step.name)
+            if previous and previous.source != source and not (retry and previous.version == version):
+                previous = None
             if previous and (previous.passed or (previous.failed and not retry)):
                 continue
-            result = _run_step(root, source, check, step, previous.failed_attempts if previous else 0)
+            result = _run_step(root, source, check, step, previous.failed_attempts if previous else 0, retry)
             if previous:
                 result = replace(result, seconds=previous.seconds + result.seconds)
             save(root, load(root) | {f"{check}/{step.name}": result})
@@ -52,12 +56,12 @@ def run(root: Path, checks: Checks, *, retry: bool = False) -> None:
             print(f"  {'passed' if result.passed else 'FAILED'} after {result.seconds:,} s", flush=True)
 
 
-def _run_step(root: Path, source: str, check: str, step: Step, failed_attempts: int) -> Result:
+def _run_step(root: Path, source: str, check: str, step: Step, failed_attempts: int, retry: bool) -> Result:
     log = root / log_of(source, check, step.name, failed_attempts + 1)
     log.parent.mkdir(parents=True, exist_ok=True)
     print(f"{time.strftime('%H:%M')} {check}/{step.name}: writing to {log.relative_to(root)}", flush=True)
     env = {name: value for name, value in os.environ.items() if name not in _SELECTORS}
-    env |= {"PY": sys.executable, "HARNESS": source_hash(root, "tests/proof")}
+    env |= {"PY": sys.executable, "HARNESS": source_hash(root, "tests/proof"), RETRY_VARIABLE: "1" if retry else ""}
     commit, started = git(root, "rev-parse", "--short", "HEAD").strip(), time.monotonic()
     try:
         passed, is_interrupted = _execute(step.command, root, env, log) == 0, False

@@ -14,7 +14,7 @@ import pytest
 from tests.proof.release import runner, table
 from tests.proof.release.__main__ import INTERRUPTED, main
 from tests.proof.release.checks import CHECKS, Step
-from tests.proof.release.results import FILE, JOURNAL, git, load, save, source_hash
+from tests.proof.release.results import FILE, JOURNAL, RETRY_VARIABLE, git, load, save, source_hash
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -82,6 +82,16 @@ def test_failures_are_collected_and_retried_on_request(root, capsys):
     assert main(root, checks, ["--retry"]) == 0 and calls(root) == "abcac"
     assert load(root)["one/a"].seconds >= 600
     assert row(root, "one") == ("", "Passed") and load(root)["one/a"].failed_attempts == 1
+
+
+def test_retry_after_a_fix_keeps_this_versions_passed_steps(root):
+    checks = {"one": [step("a")], "two": [step("b", f'grep 2 include/a.py && test "${RETRY_VARIABLE}"')]}
+    assert main(root, checks, []) == 1
+    (root / "include/a.py").write_text("2")
+    assert main(root, checks, ["--retry"]) == 0 and calls(root) == "abb"
+    assert origin(root) == "version 1.0, except that `one` ran on an earlier build."
+    (root / "pyproject.toml").write_text('project.version = "1.1"')
+    assert main(root, checks, ["--retry"]) == 0 and calls(root) == "abba"
 
 
 @pytest.mark.all
@@ -193,3 +203,11 @@ def test_journal_repeats_only_unfinished_tests_and_changed_modules(root, workers
     (clone / "include/a.py").write_text("2")
     assert run(clone, "-k", "test_b") == (0, "b", 1)
     assert run(clone) == (0, "abc", 3)
+    env[RETRY_VARIABLE] = "1"
+    (clone / "include/a.py").write_text("3")
+    (clone / "test_one.py").write_text(test.format("a"))
+    assert run(clone) == (0, "a", 3)
+    output = subprocess.check_output(command, cwd=clone, env=env, text=True)
+    assert re.findall(CHECKS["test-all"][0].figures["passed on an earlier build"], output, re.M) == ["2"]
+    (clone / "pyproject.toml").write_text('project.version = "1.1"')
+    assert run(clone) == (0, "bc", 3)
