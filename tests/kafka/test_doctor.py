@@ -29,7 +29,7 @@ from ratchet.operate.doctor import environment as surroundings
 from ratchet.operate.doctor import pipelines as lines
 from ratchet.operate.doctor.database import clock_finding, settings_findings, version_finding
 from ratchet.operate.doctor.environment import Api, health_findings
-from ratchet.operate.doctor.finding import CODES, Check, Finding, Severity, examine, ok
+from ratchet.operate.doctor.finding import Check, Finding, Severity, examine, ok
 from ratchet.operate.doctor.topics import broker_version_findings
 from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at
@@ -41,7 +41,10 @@ from tests.databases import Databases
 from tests.kafka import driven
 from tests.ledger.pooler import Pooler
 from tests.source.topics import delete_topic
+from tests.unit.test_docs import ROOT, rows, section
 
+CODES = {code.strip("`") for code, _ in rows(section(ROOT / "docs" / "reference" / "checks.md", "## ratchet doctor"))}
+"""The documented codes, on which users' alerts may depend."""
 HOUR_MS = 3_600_000
 NOBODY = {"bootstrap.servers": "127.0.0.1:1"}
 
@@ -110,7 +113,7 @@ def test_where_all_is_well_every_finding_is_ok(ledger, begun, kafka_properties):
     found = seen(checks)
     assert {each.severity for of in found.values() for each in of} == {Severity.OK}, found
     absent = {"airflow", "airflow-version", "dag", "destination", "imports", "pool", "spark", "upkeep", "user-code"}
-    assert set(found) == set(CODES) - absent - {"endpoints", "ignored-settings", "spec-warning", "time-zone"}
+    assert set(found) == CODES - absent - {"endpoints", "ignored-settings", "spec-warning", "time-zone"}
     assert found["retention"][0].what == "Kafka's retention is unlimited"
 
 

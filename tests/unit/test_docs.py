@@ -11,7 +11,6 @@ import pytest
 from ratchet.errors import SpecError
 from ratchet.ledger.schema import metadata
 from ratchet.ledger.states import LEGAL_MOVES, State
-from ratchet.operate.doctor.finding import CODES
 from ratchet.protocol import commit as commit_module
 from ratchet.spec.pipeline import Pipeline
 
@@ -134,11 +133,6 @@ def test_the_protocol_has_the_commits_steps():
     assert written == steps.findall(commit_module.commit.__doc__)
     in_the_body = re.findall(r"# Step (\d+)", Path(commit_module.__file__).read_text())
     assert sorted(in_the_body, key=int) == written
-
-
-def test_the_codes_of_findings_are_those_of_the_code():
-    text = section(ROOT / "docs" / "reference" / "checks.md", "## ratchet doctor")
-    assert {code.strip("`"): meaning for code, meaning in rows(text)} == CODES
 
 
 def test_every_invariant_is_named_with_what_holds_it():

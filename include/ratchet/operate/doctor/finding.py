@@ -24,56 +24,6 @@ class Severity(StrEnum):
     """Runs fail, a pipeline is blocked, or a guarantee does not hold."""
 
 
-CODES = {
-    "airflow": "Airflow's API is reachable, and its scheduler, triggerer and DAG processor are healthy",
-    "airflow-version": "The Airflow version is supported",
-    "begin": (
-        'The spec\'s `begin` takes effect, `"latest"` skips no records that were loaded before a restore, and a '
-        "consumer group has not advanced since the pipeline took over from it"
-    ),
-    "clock": "This machine's clock agrees with the ledger database's",
-    "connections": "The database has free connections under `max_connections`",
-    "dag": "The pipeline's DAG exists and is not paused",
-    "endpoints": "The connections of registries and lookups exist",
-    "destination": "Each destination is reachable, has a valid commit marker and is not minutes behind",
-    "halt": "The pipeline is not halted",
-    "ignored-settings": "No connection has a login setting that ratchet ignores; listed only if one does",
-    "imports": "Airflow has no DAG import errors",
-    "in-flight": "No more transactions are unfinished than `max_in_flight` allows",
-    "kafka": "A broker is reachable and accepts the credentials",
-    "kafka-version": "Every broker supports topic ids",
-    "ledger": "The ledger database is reachable",
-    "ledger-schema": "The ledger's schema matches this version of ratchet",
-    "ledger-version": "The PostgreSQL version is supported and has no known security defects",
-    "maintenance": "Maintenance has run for the pipeline in the last few minutes",
-    "packages": "The installed packages have supported versions",
-    "pause": "No operator has paused the pipeline",
-    "pool": "The pipeline's pool exists and does not count deferred tasks",
-    "pooler": "The ledger connection goes directly to PostgreSQL",
-    "publication": "Published tables have a replica identity and no uncommitted rows",
-    "records": "Kafka still has the records at which the next transaction starts",
-    "retention": "No unread record is close to deletion by Kafka's retention",
-    "rights": "The database role has the privileges that runs need",
-    "run-rate": "Arriving records do not start too many small runs",
-    "setting": "PostgreSQL's settings keep commits durable",
-    "spark": "The Spark Connect server is reachable and matches the client's version",
-    "spec": "Every spec is valid",
-    "spec-warning": "`ratchet validate` has no warning about the pipeline; listed only if it has one",
-    "tables": "The sink tables match the spec",
-    "time-zone": "Spark and Python agree on the pipeline's time zones; listed only for a transform outside UTC",
-    "tls": "The ledger connection is local or verifies the server's name",
-    "topic": "The topic exists and is readable, and its cleanup policy matches the spec",
-    "topic-id": "The topic's id matches the one in the ledger",
-    "upkeep": "No lake table has failed its upkeep, accumulated small files or snapshots, or an unsafe retention",
-    "user-code": "Each committer and destination class can be imported and has the right signature",
-    "views": (
-        "Each sink view that is granted to a restricted reader is a security barrier, and no delta table has "
-        "row-level security"
-    ),
-}
-"""The condition that each code checks. Users' alerts may depend on these codes."""
-
-
 @dataclass(frozen=True)
 class Finding:
     """The result of a check. `error` is the error code that a run would fail with."""
