@@ -33,7 +33,6 @@ class Progress:
 class Line:
     """One committed transaction: its ranges, counts and seconds, as the ledger recorded them."""
 
-    pipeline: str
     txid: int
     ranges: tuple[OffsetRange, ...]
     records: int
@@ -102,7 +101,6 @@ def lines(ledger: Ledger, name: str) -> list[Line]:
         ).all()
     return [
         Line(
-            name,
             row.txid,
             tuple(OffsetRange(*of) for txid, *of in planned if txid == row.txid),
             row.records,

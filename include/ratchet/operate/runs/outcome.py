@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import chain
 
@@ -38,7 +38,6 @@ from ratchet.protocol import claims
 from ratchet.protocol.failures import coded, last_code, last_error
 from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.protocol.times.time_ranges import has_range
-from ratchet.sinks.revisions.row_changes import RowChanges
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 
@@ -55,8 +54,6 @@ _TITLES = {
 class Outcome:
     succeeded: bool
     lines: tuple[str, ...]
-    changes: Mapping[str, RowChanges] = field(default_factory=dict[str, RowChanges])
-    """What the request's replays have changed in each sink, whichever run committed them."""
 
 
 def finish(
@@ -93,7 +90,7 @@ def finish(
         if line := read_line(conn, spec.name):
             coverage = coverage_of(conn, spec, line, request)
             reasons = list(problems(conn, spec, line, replace(request, failure=cause), coverage))
-        changes, replayed = _replays(conn, spec, request, coverage, requested)
+        replayed = _replays(conn, spec, request, coverage, requested)
         success = "complete for the records already loaded" if unloaded.is_skipped(request) else "complete"
         title = f"{_title(spec, request)}: {'failed' if reasons else success}."
         wrong = (f"WARNING: {each.describe()}." for each in gaps.of_spec(conn, spec) if each.wrong)
@@ -101,7 +98,7 @@ def finish(
         lines += tuple(_earlier_warnings(conn, request))
         lines += () if spec.event_time else tuple(_clock(spec, request))
     claims.settle(ledger, spec, run, succeeded=not reasons, reason=reasons[0] if reasons else None)
-    return Outcome(not reasons, lines, changes)
+    return Outcome(not reasons, lines)
 
 
 def preview(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
@@ -197,12 +194,12 @@ def replays_start(conn: Connection, request: Request) -> datetime | None:
 
 def _replays(
     conn: Connection, spec: Pipeline, request: Request, coverage: Coverage, requested: Period | None
-) -> tuple[dict[str, RowChanges], list[str]]:
-    changes, lines, own = dict[str, RowChanges](), list[str](), own_commits(conn, request)
+) -> list[str]:
+    lines, own = list[str](), own_commits(conn, request)
     replayed, is_erasure = set[int](), False
     if since := replays_start(conn, request):
         revisions = replays_since(conn, spec.name, request.txids, since)
-        changes, replayed = combined_changes(spec, revisions), {row.txid for row in revisions}
+        replayed = {row.txid for row in revisions}
         is_erasure = bool(revisions) and all(row.is_erasure for row in revisions)
         lines += describe_same_code(conn, spec, [row.txid for row in revisions], since) if request.period else []
         lines += describe_replays(conn, spec, request.txids, since, requested)
@@ -213,7 +210,7 @@ def _replays(
         lines.append(("An erasure runs no code." if is_erasure else f"Code version: {spec.code_hash}.") + shared)
     if kept := coverage.having(Status.UNAFFECTED):
         lines.append(f"Kept {spans(kept)}, which came from the current code version and cannot be replayed.")
-    return changes, lines
+    return lines
 
 
 def _loads(conn: Connection, spec: Pipeline, request: Request) -> list[str]:

@@ -107,22 +107,17 @@ class Timeline:
 def timeline(ledger: Ledger, pipeline: str, before: int | None = None, most: int = PAGE) -> Timeline:
     """A page of a pipeline's transactions: those before txid `before`, or the newest."""
     with ledger.snapshot() as conn:
-        return read(conn, pipeline, before, most)
-
-
-def read(conn: Connection, pipeline: str, before: int | None = None, most: int = PAGE) -> Timeline:
-    """Like `timeline`, within an existing snapshot."""
-    lines = read_positions(conn, [pipeline])
-    status = statuses(conn, [pipeline], lines=lines)[pipeline]
-    if pipeline not in lines:
-        return Timeline(status, (), None, (), (), 0, 0, 0)
-    line = lines[pipeline].line
-    last = line.last_txid if before is None else min(before - 1, line.last_txid)
-    first = max(last - most, line.pruned) + 1
-    bars = _bars(conn, status, first, last)
-    earlier = first if first - 1 > line.pruned else None
-    marks = (line.compacted, line.merged, line.pruned)
-    return Timeline(status, bars, earlier, tuple(_durations(bars)), _sinks(conn, pipeline), *marks)
+        lines = read_positions(conn, [pipeline])
+        status = statuses(conn, [pipeline], lines=lines)[pipeline]
+        if pipeline not in lines:
+            return Timeline(status, (), None, (), (), 0, 0, 0)
+        line = lines[pipeline].line
+        last = line.last_txid if before is None else min(before - 1, line.last_txid)
+        first = max(last - most, line.pruned) + 1
+        bars = _bars(conn, status, first, last)
+        earlier = first if first - 1 > line.pruned else None
+        marks = (line.compacted, line.merged, line.pruned)
+        return Timeline(status, bars, earlier, tuple(_durations(bars)), _sinks(conn, pipeline), *marks)
 
 
 def _bars(conn: Connection, status: Status, first: int, last: int) -> tuple[Bar, ...]:
