@@ -9,7 +9,8 @@ from kafka import TopicPartition
 from pyspark.sql import functions as F
 
 from ratchet import Accumulate, Append, Sql
-from ratchet.airflow.connect import ComputedJob, SharedJob
+from ratchet.airflow.connect import SharedJob
+from ratchet.airflow.local_job import LocalJob
 from ratchet.ledger.transactions import lock_pipeline, read_transaction
 from ratchet.ledger.work import Run
 from ratchet.operate import verify
@@ -19,6 +20,7 @@ from ratchet.protocol.commit import commit
 from ratchet.protocol.revise import revise
 from ratchet.protocol.votes import take_try, work_of
 from ratchet.spark.dry_runs import DryRuns
+from ratchet.spark.slice import write_computed
 from ratchet.spark.trial import failing
 from ratchet.spec.pipeline import DEAD_LETTERS
 
@@ -100,7 +102,8 @@ def test_results_equal_those_of_separate_jobs(rig, spark_connect, transform):
     job = SharedJob(spark_connect.spark, spec, [*works.values()], rig.ledger, rig.servers)
     assert "3 of 3" in job.run()
     for claim, work in works.items():
-        ComputedJob(spec, work, job.results[work.token], rig.ledger, rig.servers).run()
+        write = partial(write_computed, spec, work, job.results[work.token], rig.ledger.url, rig.servers)
+        LocalJob(spec, work, rig.ledger, rig.servers, write).run()
         commit(rig.ledger, spec, claim)
     assert all(sink.is_same for each in differences(rig.ledger, spec, runs, *TXIDS) for sink in each.sinks)
     with rig.ledger.begin() as conn:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from ratchet.airflow import connections
 from ratchet.airflow.attend import Job, attend
 from ratchet.airflow.connections import SparkTarget
-from ratchet.airflow.erasure import ErasureJob
+from ratchet.airflow.local_job import LocalJob
 from ratchet.airflow.reporting.progress import log_progress
 from ratchet.errors import RatchetError
 from ratchet.ledger.connection import Ledger
@@ -86,7 +87,7 @@ class Attempts:
         attempt = f" (attempt {work.token.try_number})" if work.token.try_number > 1 else ""
         if work.is_erasure:
             log.info(f"{work.token}: removing the rows of erased records, without Spark{attempt}")
-            return ErasureJob(spec, work, ledger, servers)
+            return LocalJob(spec, work, ledger, servers)
         log.info(
             f"{work.token}: processing {counted(sum(map(len, work.ranges)), 'offset')} on Spark connection "
             f"{target.connection}{attempt}: {', '.join(map(str, work.ranges))}"
@@ -95,10 +96,12 @@ class Attempts:
             from ratchet.airflow.submit import SubmitJob
 
             return SubmitJob(target, work.token, ledger, servers, self._context)
-        from ratchet.airflow.connect import ComputedJob, ConnectJob
+        from ratchet.airflow.connect import ConnectJob
+        from ratchet.spark.slice import write_computed
 
         if computed:
-            return ComputedJob(spec, work, computed, ledger, servers)
+            write = partial(write_computed, spec, work, computed, ledger.url, servers)
+            return LocalJob(spec, work, ledger, servers, write)
         return ConnectJob(target.url, spec, work, ledger, servers, self._session)
 
     def _attend(self, job: Job, claim: Claim) -> None:

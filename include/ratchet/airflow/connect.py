@@ -5,7 +5,6 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -22,7 +21,7 @@ from ratchet.spark.cache_markers import release_lost
 from ratchet.spark.engine import session_for
 from ratchet.spark.servers import Servers
 from ratchet.spark.shared_job import Computed
-from ratchet.spark.slice import compute_small, run_slice, write_computed
+from ratchet.spark.slice import compute_small, run_slice
 from ratchet.spark.task_session import TaskSession
 from ratchet.spec.pipeline import Pipeline
 
@@ -106,22 +105,3 @@ class SharedJob(ConnectJob):
         with self._tagged_session() as session:
             self.results = compute_small(session, self._spec, self._works, self._servers, self._brokers, writes=True)
         return f"One Spark job has processed {len(self.results)} of {counted(len(self._works), 'small transaction')}."
-
-
-@dataclass(frozen=True, eq=False)
-class ComputedJob:
-    """Completes a slice of a `SharedJob`, and votes."""
-
-    spec: Pipeline
-    work: SliceWork
-    computed: Computed
-    ledger: Ledger
-    servers: Servers
-
-    def run(self) -> str:
-        write = partial(write_computed, self.spec, self.work, self.computed, self.ledger.url, self.servers)
-        with errors_recorded(self.ledger, self.work.token):
-            return str(process_slice(self.ledger, self.spec, self.work, write, self.servers.open))
-
-    def stop(self) -> None:
-        """Do nothing: the work ends with the process, and the ledger fences it until then."""

@@ -40,7 +40,6 @@ _FOR_TASKS = (
     "ratchet.airflow.attend",
     "ratchet.airflow.begin_task",
     "ratchet.airflow.connect",
-    "ratchet.airflow.erasure",
     "ratchet.airflow.requests",
     "ratchet.airflow.trigger",
     "ratchet.checks.postgres_tables",
