@@ -7,12 +7,12 @@ import sys
 from collections.abc import Iterator
 from typing import Annotated
 
-from fastapi import APIRouter, Depends, HTTPException, Query, Request
+from fastapi import APIRouter, Depends, HTTPException, Query
 from fastapi.responses import JSONResponse, StreamingResponse
 
 from ratchet.operate.snapshot import letters as dead
 from ratchet.page.access import MAY_READ, User, editable, is_withheld
-from ratchet.page.pipelines import pipeline_cache
+from ratchet.page.pipelines import Cache
 from ratchet.page.responses import document, json_response
 
 VALUE_BYTES = 10_000
@@ -23,7 +23,7 @@ router = APIRouter(prefix="/api")
 
 
 def _filter(
-    request: Request,
+    pipelines: Cache,
     dag_id: str,
     user: User,
     cause: str | None = None,
@@ -31,7 +31,7 @@ def _filter(
     txid: str | None = None,
 ) -> dead.Filter:
     # A search would reveal the values that the reasons quote.
-    if reason and is_withheld(pipeline_cache(request).spec(dag_id), user):
+    if reason and is_withheld(pipelines.spec(dag_id), user):
         raise HTTPException(403, "Searching reasons requires permission to edit the DAG. Filter by cause instead.")
     return dead.Filter.parse(cause, reason, txid)
 
@@ -40,16 +40,15 @@ Wanted = Annotated[dead.Filter, Depends(_filter)]
 
 
 @router.get("/pipelines/{dag_id}/letters/counts", dependencies=[MAY_READ])
-def letter_counts(request: Request, dag_id: str, user: User, wanted: Wanted) -> JSONResponse:
+def letter_counts(pipelines: Cache, dag_id: str, user: User, wanted: Wanted) -> JSONResponse:
     """Count dead letters by cause and by transaction. `may_move` is true if the user may release them."""
-    pipelines = pipeline_cache(request)
     result = document(dead.counts(pipelines.ledger(pipelines.spec(dag_id)), dag_id, wanted))
     return json_response({**result, "may_move": dag_id in editable(user, [dag_id])})
 
 
 @router.get("/pipelines/{dag_id}/letters", dependencies=[MAY_READ])
 def some_letters(
-    request: Request,
+    pipelines: Cache,
     dag_id: str,
     user: User,
     wanted: Wanted,
@@ -60,7 +59,6 @@ def some_letters(
 
     Without permission to edit the DAG, the contents are omitted, `reason` is the cause, and `withheld` is true.
     """
-    pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     page = dead.letters(pipelines.ledger(spec), dag_id, wanted, after, most, VALUE_BYTES)
     withheld = is_withheld(spec, user)
@@ -69,9 +67,8 @@ def some_letters(
 
 
 @router.get("/pipelines/{dag_id}/letters/download", dependencies=[MAY_READ])
-def letters_to_keep(request: Request, dag_id: str, user: User, wanted: Wanted) -> StreamingResponse:
+def letters_to_keep(pipelines: Cache, dag_id: str, user: User, wanted: Wanted) -> StreamingResponse:
     """Download complete dead letters as JSON lines."""
-    pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     ledger, withheld = pipelines.ledger(spec), is_withheld(spec, user)
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from fastapi import APIRouter, HTTPException, Query, Request
+from fastapi import APIRouter, HTTPException, Query
 from fastapi.responses import JSONResponse
 
 from ratchet.operate.deletion.erase import parse_conditions
 from ratchet.operate.snapshot.places import origins, where
 from ratchet.operate.snapshot.row_text import parse_number
 from ratchet.page.access import MAY_READ, User, is_withheld
-from ratchet.page.pipelines import pipeline_cache
+from ratchet.page.pipelines import Cache
 from ratchet.page.responses import document, json_response
 
 SECONDS = 10
@@ -22,13 +22,12 @@ router = APIRouter(prefix="/api")
 
 @router.get("/pipelines/{dag_id}/where", dependencies=[MAY_READ])
 def where_is(
-    request: Request, dag_id: str, user: User, partition: str, offset: str, topic: str | None = None
+    pipelines: Cache, dag_id: str, user: User, partition: str, offset: str, topic: str | None = None
 ) -> JSONResponse:
     """Find a record's transactions, and explain its rows in each sink. Values are withheld like dead letters.
 
     `topic` is required if the pipeline has several.
     """
-    pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     record = parse_number("The partition", partition), parse_number("The offset", offset)
     result = document(where(pipelines.ledger(spec), spec, *record, topic or None))
@@ -42,13 +41,12 @@ def where_is(
 
 @router.get("/pipelines/{dag_id}/origin", dependencies=[MAY_READ])
 def comes_from(
-    request: Request, dag_id: str, user: User, sink: str, key: Annotated[list[str], Query(description="COLUMN=VALUE")]
+    pipelines: Cache, dag_id: str, user: User, sink: str, key: Annotated[list[str], Query(description="COLUMN=VALUE")]
 ) -> JSONResponse:
     """Find the transactions and records that produced the rows with these column values.
 
     Returns 403 unless the user may edit the DAG, because searches would reveal the rows' values.
     """
-    pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     if is_withheld(spec, user):
         raise HTTPException(403, f"searching the rows of {spec.name} requires permission to edit its DAG")

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 from threading import Lock
+from typing import Annotated
 
 from airflow.configuration import conf
-from fastapi import Request
+from fastapi import Depends, Request
 
 from ratchet.airflow.connections import ledger_url
 from ratchet.errors import SpecError
@@ -89,3 +90,6 @@ class Pipelines:
 def pipeline_cache(request: Request) -> Pipelines:
     """Return the application's specs and ledgers."""
     return request.app.state.pipelines
+
+
+Cache = Annotated[Pipelines, Depends(pipeline_cache)]

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Annotated
 
-from fastapi import APIRouter, Query, Request
+from fastapi import APIRouter, Query
 from fastapi.responses import JSONResponse
 from pydantic import AwareDatetime
 
@@ -38,7 +38,7 @@ from ratchet.operate.snapshot.versions import summaries, time_ranges_of
 from ratchet.page.access import MAY_READ, User, editable, readable
 from ratchet.page.advice import advised_standing, advised_status, polled_offsets
 from ratchet.page.dag_states import dag_states
-from ratchet.page.pipelines import Pipelines, pipeline_cache
+from ratchet.page.pipelines import Cache, Pipelines
 from ratchet.page.replays import parse_txids, retained_offsets
 from ratchet.page.responses import Txid, document, error_response, json_response
 from ratchet.page.runs import request_view
@@ -51,12 +51,11 @@ router = APIRouter(prefix="/api")
 
 
 @router.get("/pipelines")
-def all_pipelines(request: Request, user: User) -> JSONResponse:
+def all_pipelines(pipelines: Cache, user: User) -> JSONResponse:
     """List the status of each readable pipeline in `pipelines`.
 
     `unknown` has the `pipelines`, `code` and `message` of each unreachable ledger and each broken spec.
     """
-    pipelines = pipeline_cache(request)
     known, broken, errors = pipelines.specs(), pipelines.broken(), pipelines.spec_errors()
     may_read = readable(user, [*known, *broken])
     may_move, dags = editable(user, may_read), dag_states(may_read)
@@ -79,12 +78,11 @@ def all_pipelines(request: Request, user: User) -> JSONResponse:
 
 
 @router.get("/lag")
-def all_lags(request: Request, user: User, pipeline: str | None = None) -> JSONResponse:
+def all_lags(pipelines: Cache, user: User, pipeline: str | None = None) -> JSONResponse:
     """List the Kafka lag of each readable pipeline in `lags`, or only that of `pipeline`.
 
     `unknown` has the `pipelines`, `code` and `message` of each unreachable ledger or Kafka cluster.
     """
-    pipelines = pipeline_cache(request)
     may_read = readable(user, pipelines.specs())
     groups: dict[tuple[str, str], list[Pipeline]] = {}
     for spec in pipelines.specs().values():
@@ -102,12 +100,11 @@ def all_lags(request: Request, user: User, pipeline: str | None = None) -> JSONR
 
 
 @router.get("/source-differences")
-def all_source_differences(request: Request, user: User, pipeline: str | None = None) -> JSONResponse:
+def all_source_differences(pipelines: Cache, user: User, pipeline: str | None = None) -> JSONResponse:
     """List the `source_differences` of each readable mirror in `pipelines`, or only those of `pipeline`.
 
     This is separate from the status because it can scan tables. `unknown` is as in the list of pipelines.
     """
-    pipelines = pipeline_cache(request)
     by_name = pipelines.specs()
     specs = [by_name[name] for name in sorted(readable(user, by_name)) if pipeline in (None, name)]
     specs = [spec for spec in specs if any(mirrors_of(spec))]
@@ -127,14 +124,13 @@ def all_source_differences(request: Request, user: User, pipeline: str | None = 
 
 @router.get("/pipelines/{dag_id}", dependencies=[MAY_READ])
 def one_pipeline(
-    request: Request,
+    pipelines: Cache,
     dag_id: str,
     user: User,
     before: Txid | None = None,
     most: Annotated[int, Query(ge=1, le=500)] = 100,
 ) -> JSONResponse:
     """Return a pipeline's status and a page of transactions, newest first. `earlier` is the next page's `before`."""
-    pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     page = timeline(pipelines.ledger(spec), dag_id, before, most)
     with pipelines.ledger(spec).snapshot() as conn:
@@ -150,21 +146,19 @@ def one_pipeline(
 
 
 @router.get("/pipelines/{dag_id}/staleness", dependencies=[MAY_READ])
-def stale_results(request: Request, dag_id: str) -> JSONResponse:
+def stale_results(pipelines: Cache, dag_id: str) -> JSONResponse:
     """List the periods from older code and the sinks that lack history.
 
     This is separate from the status because it contacts Kafka and reads the transform's source.
     """
-    pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     with pipelines.ledger(spec).snapshot() as conn:
         return json_response(document(staleness(conn, spec, partial(retained_offsets, spec))))
 
 
 @router.get("/pipelines/{dag_id}/replay-window", dependencies=[MAY_READ])
-def correctable_history(request: Request, dag_id: str) -> JSONResponse:
+def correctable_history(pipelines: Cache, dag_id: str) -> JSONResponse:
     """Report how far back a pipeline can be corrected, and the space used. This can contact Kafka."""
-    pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     with pipelines.ledger(spec).snapshot() as conn:
         window = replay_window(conn, spec, partial(polled_offsets, spec))
@@ -172,9 +166,8 @@ def correctable_history(request: Request, dag_id: str) -> JSONResponse:
 
 
 @router.get("/pipelines/{dag_id}/replay-progress", dependencies=[MAY_READ])
-def replay_progress(request: Request, dag_id: str, txids: str, since: AwareDatetime | None = None) -> JSONResponse:
+def replay_progress(pipelines: Cache, dag_id: str, txids: str, since: AwareDatetime | None = None) -> JSONResponse:
     """Report on a replay, given its transactions in the form `1-3,7` and the `since` that the action returned."""
-    pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     with pipelines.ledger(spec).snapshot() as conn:
         line = read_line(conn, dag_id)
@@ -182,13 +175,12 @@ def replay_progress(request: Request, dag_id: str, txids: str, since: AwareDatet
 
 
 @router.get("/pipelines/{dag_id}/transactions/{txid}", dependencies=[MAY_READ])
-def one_transaction(request: Request, dag_id: str, txid: Txid, user: User) -> JSONResponse:
+def one_transaction(pipelines: Cache, dag_id: str, txid: Txid, user: User) -> JSONResponse:
     """Return a transaction's details, or 404 if it does not exist or was pruned.
 
     `spark_pages` maps application ids to Spark UI URLs, if the Spark connection has a template for them. `halted_why`
     has the cause and remedies of a halt at this transaction.
     """
-    pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     try:
         result = transaction(pipelines.ledger(spec), dag_id, txid, spec.event_column)
@@ -212,12 +204,11 @@ def one_transaction(request: Request, dag_id: str, txid: Txid, user: User) -> JS
 
 
 @router.get("/pipelines/{dag_id}/runs", dependencies=[MAY_READ])
-def transactions_of_run(request: Request, dag_id: str, run_id: str) -> JSONResponse:
+def transactions_of_run(pipelines: Cache, dag_id: str, run_id: str) -> JSONResponse:
     """List a DAG run's first transaction for each clear, latest first. A skipped run has none.
 
     `request` has all transactions of a backfill, a replay or a cleared run, and is null for other runs.
     """
-    pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     bindings = of_run(pipelines.ledger(spec), dag_id, dag_id, run_id)
     with pipelines.ledger(spec).snapshot() as conn:
