@@ -63,7 +63,8 @@ def _checks(name: str | None, stack: ExitStack) -> Iterator[Check]:
     from ratchet.operate.project.spec_errors import SpecErrors
     from ratchet.spec.loading import load_pipeline, read_specs
 
-    specs, spec_errors = ([load_pipeline(name)], []) if name else _specs_and_errors(read_specs())
+    by_name, spec_errors = ({name: load_pipeline(name)}, list[str]()) if name else read_specs()
+    specs = list(by_name.values())
     errors = SpecErrors(None if name else specs)
     spec_errors += [f"{spec.name}: {message}" for spec in specs for message in errors.of(spec)]
     yield from environment.checks(spec_errors, specs)
@@ -103,10 +104,6 @@ def _ignored_settings() -> Check:
     from ratchet.operate.doctor.finding import Check, warning
 
     return Check("ignored-settings", lambda: [warning("ignored-settings", *each) for each in WARNINGS.remedies.items()])
-
-
-def _specs_and_errors(loaded: tuple[dict[str, Pipeline], list[str]]) -> tuple[list[Pipeline], list[str]]:
-    return list(loaded[0].values()), loaded[1]
 
 
 def _not_configured(code: str, error: SettingsError) -> Check:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
 
-from ratchet.errors import RatchetError, RecordsLost, TombstonesLost, TopicChanged
+from ratchet.errors import RatchetError, TombstonesLost, TopicChanged
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line
 from ratchet.ledger.topics import titled
@@ -187,17 +187,12 @@ def _records(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterat
     if topics.recreated_topics(line.topics, offsets) or topics.gone(spec, line.topics, offsets):
         yield warning("records", "not checked, because a topic was recreated or is missing", "See the topic-id check.")
         return
-    try:
-        check_readable(spec.name, course, offsets)
-        if spec.source.compacted:
-            with ledger.snapshot() as conn:
-                why = tombstones.missing(conn, line, tombstones.observation_of(asked_at, offsets), course)
-            if why:
-                raise TombstonesLost(f"{spec.name}: {why}")
-    except (RecordsLost, TopicChanged) as error:
-        remedy = f"Run `ratchet explain {error.code}` for the remedy."
-        yield Finding("records", Severity.FAULT, str(error), remedy, error=error.code)
-        return
+    check_readable(spec.name, course, offsets)
+    if spec.source.compacted:
+        with ledger.snapshot() as conn:
+            why = tombstones.missing(conn, line, tombstones.observation_of(asked_at, offsets), course)
+        if why:
+            raise TombstonesLost(f"{spec.name}: {why}")
     yield ok("records", "Kafka still has the records at which the next transaction starts")
 
 
