@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -45,29 +45,21 @@ _current: ContextVar[_Activity | None] = ContextVar("activity", default=None)
 def log_progress(description: str) -> Iterator[None]:
     """Log "Still <description>" at intervals while the block runs. If blocks are nested, only the innermost logs."""
     activity = _Activity(description)
-    outer, outer_steps = _current.set(activity), open_steps.set(activity.steps)
-    if stack := _activities.get():
-        stack.append(activity)
-        try:
-            yield
-        finally:
-            stack.remove(activity)
-            _current.reset(outer)
-            open_steps.reset(outer_steps)
-        return
-    stack, finished = [activity], Event()
-    # A thread, because the task may be blocked in a single call to a server.
-    thread = Thread(target=copy_context().run, args=(_log_until, finished, stack), daemon=True, name="progress")
-    thread.start()
-    token = _activities.set(stack)
-    try:
+    with ExitStack() as cleanup:
+        cleanup.callback(_current.reset, _current.set(activity))
+        cleanup.callback(open_steps.reset, open_steps.set(activity.steps))
+        if stack := _activities.get():
+            stack.append(activity)
+            cleanup.callback(stack.remove, activity)
+        else:
+            stack, finished = [activity], Event()
+            # A thread, because the task may be blocked in a single call to a server.
+            thread = Thread(target=copy_context().run, args=(_log_until, finished, stack), daemon=True, name="progress")
+            thread.start()
+            cleanup.callback(thread.join)
+            cleanup.callback(finished.set)
+            cleanup.callback(_activities.reset, _activities.set(stack))
         yield
-    finally:
-        _activities.reset(token)
-        _current.reset(outer)
-        open_steps.reset(outer_steps)
-        finished.set()
-        thread.join()
 
 
 def set_detail(detail: str | None) -> None:
