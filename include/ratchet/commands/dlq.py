@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ratchet.commands.context import JSON, NAME, REASON, ledger_of_environment, print_done, print_json_each, who
-from ratchet.commands.output import escape_controls, print_parts
+from ratchet.commands.output import escape_controls, print_lines
 from ratchet.errors import SettingsError
 from ratchet.operate.reason import parse_reason
 from ratchet.values.plain import plain
@@ -78,7 +78,7 @@ def dlq(
         elif as_json:
             print_json_each(map(asdict, letters))
         else:
-            print_parts(_format_dead_letters(counts(ledger, spec.name, wanted), letters, raw))
+            print_lines(_format_dead_letters(counts(ledger, spec.name, wanted), letters, raw))
 
 
 def _format_dead_letters(counts: Counts, letters: Iterable[Letter], raw: bool) -> Iterator[str]:

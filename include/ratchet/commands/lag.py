@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 from rich.table import Table
 
 from ratchet.commands.context import JSON, NAME, kafka_properties, ledger_of_environment, print_json
-from ratchet.commands.output import format_cells, plain_table, print_parts
+from ratchet.commands.output import format_cells, plain_table, print_lines
 from ratchet.ledger.topics import titled
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def lag(
             for spec in specs
             if spec.name not in by_pipeline
         ]
-        print_parts([*([_lag_table(by_pipeline.values())] if by_pipeline else []), *not_started])
+        print_lines([*([_lag_table(by_pipeline.values())] if by_pipeline else []), *not_started])
 
 
 def _lag_table(lags: Iterable[Lag]) -> Table:

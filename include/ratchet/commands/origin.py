@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ratchet.commands.context import JSON, NAME, ledger_of_environment, print_json
-from ratchet.commands.output import print_parts
+from ratchet.commands.output import print_lines
 from ratchet.commands.where import format_explanation
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ def origin(
     if as_json:
         print_json(asdict(result))
     else:
-        print_parts(_format_origins(result))
+        print_lines(_format_origins(result))
 
 
 def _format_origins(origins: Origins) -> Iterator[str]:

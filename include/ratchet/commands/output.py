@@ -13,14 +13,16 @@ from rich.table import Table
 from rich.text import Text
 
 
-def print_lines(lines: Iterable[str | Text], *, err: bool = False) -> None:
-    """Print lines without wrapping them."""
-    _print(Console(stderr=err, highlight=False), lines)
-
-
-def print_parts(parts: Iterable[str | Text | Table]) -> None:
-    """Print lines and tables."""
-    _print(Console(highlight=False), parts)
+def print_lines(parts: Iterable[str | Text | Table], *, err: bool = False) -> None:
+    """Print tables, and lines without wrapping them."""
+    console = Console(stderr=err, highlight=False)
+    for part in parts:
+        if isinstance(part, Table):
+            console.print(part if _fits(console, part) else _expand_rows(part))
+            continue
+        # Lines stay whole, so that commands can be copied. Printing the Text itself would expand its tabs.
+        line = Text(part) if isinstance(part, str) else part
+        console.print(Segments(line.render(console, "\n")), soft_wrap=True)
 
 
 def is_expanded(table: Table) -> bool:
@@ -51,16 +53,6 @@ def _format_value(value: object) -> str:
     if isinstance(value, datetime):
         return f"{value.astimezone(UTC):%m-%d %H:%M:%S}"
     return "" if value is None else str(value)
-
-
-def _print(console: Console, parts: Iterable[str | Text | Table]) -> None:
-    for part in parts:
-        if isinstance(part, Table):
-            console.print(part if _fits(console, part) else _expand_rows(part))
-            continue
-        # Lines stay whole, so that commands can be copied. Printing the Text itself would expand its tabs.
-        line = Text(part) if isinstance(part, str) else part
-        console.print(Segments(line.render(console, "\n")), soft_wrap=True)
 
 
 def _fits(console: Console, table: Table) -> bool:

@@ -23,7 +23,7 @@ from ratchet.commands.context import (
     servers,
 )
 from ratchet.commands.local_code import check_not_shadowed
-from ratchet.commands.output import is_expanded, print_parts
+from ratchet.commands.output import is_expanded, print_lines
 from ratchet.commands.progress import progress
 from ratchet.errors import RatchetError
 from ratchet.spec.quoting import printable
@@ -86,7 +86,7 @@ def preview(
     if as_json:
         print_json({**asdict(result), "sinks": {name: [*map(_plain, rows)] for name, rows in result.sinks.items()}})
     else:
-        print_parts(_format_preview(result, LINES_PER_RECORD * max(records, 10)))
+        print_lines(_format_preview(result, LINES_PER_RECORD * max(records, 10)))
 
 
 def _with_current_limits(spec: Pipeline, work: SliceWork, *, by_offset: bool = False) -> SliceWork:

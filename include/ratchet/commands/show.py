@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 from rich.table import Table
 
 from ratchet.commands.context import JSON, NAME, TXID, ledger_of_environment, print_json
-from ratchet.commands.output import format_cells, plain_table, print_parts
+from ratchet.commands.output import format_cells, plain_table, print_lines
 from ratchet.errors import SpecError
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def show(
     if as_json:
         print_json(asdict(details))
     else:
-        print_parts(_format_transaction(details, spec.timezone, spec.event_time))
+        print_lines(_format_transaction(details, spec.timezone, spec.event_time))
 
 
 def _format_transaction(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ratchet.commands.context import JSON, NAME, TOPIC, ledger_of_environment, print_json
-from ratchet.commands.output import print_parts
+from ratchet.commands.output import print_lines
 
 if TYPE_CHECKING:
     from ratchet.operate.snapshot.places import Where
@@ -33,7 +33,7 @@ def where(
     if as_json:
         print_json(asdict(location))
     else:
-        print_parts(_format_location(location))
+        print_lines(_format_location(location))
 
 
 def _format_location(location: Where) -> Iterator[str]:

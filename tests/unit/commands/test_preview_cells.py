@@ -2,7 +2,7 @@
 
 import pytest
 
-from ratchet.commands.output import print_parts
+from ratchet.commands.output import print_lines
 from ratchet.commands.preview import _cell, _format_preview
 from ratchet.ledger.work import OffsetRange
 from ratchet.spark.preview import Preview
@@ -12,7 +12,7 @@ from ratchet.spark.preview import Preview
 def test_many_rows_stay_short(capsys, monkeypatch, columns):
     monkeypatch.setenv("COLUMNS", "80")
     rows = ({f"column_{n}": n for n in range(columns)},) * 90
-    print_parts(_format_preview(Preview("p", (OffsetRange("t", 0, 0, 10),), "Spark", {"lines": rows}), 40))
+    print_lines(_format_preview(Preview("p", (OffsetRange("t", 0, 0, 10),), "Spark", {"lines": rows}), 40))
     output = capsys.readouterr().out
     assert len(output.splitlines()) < 50 and "lines: 90 rows" in output and "more rows, which --json shows" in output
 

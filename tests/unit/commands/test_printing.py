@@ -7,7 +7,7 @@ from rich.table import Table
 from rich.text import Text
 
 from ratchet import cli
-from ratchet.commands.output import print_lines, print_parts
+from ratchet.commands.output import print_lines
 from ratchet.errors import SettingsError
 
 LINE = "flights: transaction 7 is halted: jobs.flights:transform raised KeyError: 'GBP' (jobs/flights.py, line 17)"
@@ -61,13 +61,13 @@ def test_terminal_gets_whole_lines(capsys, monkeypatch):
 
 
 def test_a_table_that_fits_stays_one(capsys):
-    print_parts([table(2)])
+    print_lines([table(2)])
     said = capsys.readouterr().out
     assert said.count("scheduled_0") == 1 and "flights: 2 rows" in said
 
 
 def test_a_table_that_would_break_names_is_printed_a_record_at_a_time(capsys):
-    print_parts([table(9), "and a line"])
+    print_lines([table(9), "and a line"])
     lines = [line.rstrip() for line in capsys.readouterr().out.splitlines()]
     assert lines[0] == "flights: 2 rows"
     assert lines[1:10] == [f"scheduled_{number}  [a]2013-01-0{number}" for number in range(9)]
