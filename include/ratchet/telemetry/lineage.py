@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
+from functools import partial
 from typing import cast
 
 import attr
@@ -119,29 +120,13 @@ class Lineage:
         run = Run(run_id, {"ratchet_transaction": cast(RunFacet, facet)})
         kind = job_type_job.JobTypeJobFacet(processingType="BATCH", integration="RATCHET", jobType="TRANSACTION")
         job = Job(os.environ.get(NAMESPACE, "default"), transaction.pipeline, {"jobType": cast(JobFacet, kind)})
-        finished_at, inputs, outputs = (
-            row.committed_at or row.opened_at,
-            self._inputs(transaction, row),
-            self._outputs(ledger, transaction, row),
-        )
+        inputs, outputs = self._inputs(transaction, row), self._outputs(ledger, transaction, row)
+        event = partial(RunEvent, run=run, job=job, producer=PRODUCER, inputs=inputs)
+        without_facets = [OutputDataset(each.namespace, each.name) for each in outputs]
         return (
-            RunEvent(
-                eventTime=_isoformat(row.opened_at),
-                eventType=RunState.START,
-                run=run,
-                job=job,
-                producer=PRODUCER,
-                inputs=inputs,
-                outputs=[OutputDataset(each.namespace, each.name) for each in outputs],
-            ),
-            RunEvent(
-                eventTime=_isoformat(finished_at),
-                eventType=RunState.COMPLETE,
-                run=run,
-                job=job,
-                producer=PRODUCER,
-                inputs=inputs,
-                outputs=outputs,
+            event(eventTime=_isoformat(row.opened_at), eventType=RunState.START, outputs=without_facets),
+            event(
+                eventTime=_isoformat(row.committed_at or row.opened_at), eventType=RunState.COMPLETE, outputs=outputs
             ),
         )
 
