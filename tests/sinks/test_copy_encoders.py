@@ -81,10 +81,9 @@ def test_stored_values(postgres):
             whole = pa.RecordBatch.from_pylist([{"n": n, "v": v} for n, v in rows], written_schema(columns))
             # Slices begin inside the buffers, and one has only a null, one no row and one no null.
             batches = [whole[:1], whole[1:1], whole[1:2], whole[2 : len(values) + 3], whole[len(values) + 3 :]]
-            wired = [binary.wire_batch(batch, columns) for batch in batches]
-            writer = binary.encoder_of(wired[0].schema, columns)
+            parts = [binary.encode_batch(binary.wire_batch(batch, columns), columns) for batch in batches]
             with conn.cursor().copy("copy copied from stdin (format binary)") as copy:
-                copy.write(b"".join([writer.write_header(), *map(writer.write_batch, wired), writer.finish()]))
+                copy.write(b"".join([binary.COPY_BEGINS, *parts, binary.COPY_ENDS]))
             with conn.cursor().copy("copy expected from stdin") as copy:
                 for row in rows:
                     copy.write_row(row)
@@ -99,4 +98,4 @@ def test_stored_values(postgres):
 )
 def test_early_times_do_not_wrap_around(array):
     with pytest.raises(OverflowError):
-        binary.Encoder(()).write_batch(pa.record_batch({"v": array}))
+        binary.encode_batch(pa.record_batch({"v": array}), ())

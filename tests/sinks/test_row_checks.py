@@ -18,7 +18,7 @@ from ratchet.ledger.topics import Topics
 from ratchet.operate.migrate import migrate
 from ratchet.protocol import row_limits
 from ratchet.sinks.checksum import batch_checksum
-from ratchet.sinks.encoding.binary import encoder_of, wire_batch
+from ratchet.sinks.encoding.binary import COPY_BEGINS, COPY_ENDS, encode_batch, wire_batch
 from ratchet.transforms.screen import Screen
 from ratchet.values.arrow import arrow_type
 
@@ -59,10 +59,9 @@ def is_refused(conn, sink, row):
         batch_checksum(sink.written, batch)
         for table in sink.tables:
             wired = wire_batch(batch, sink.written).select([c.name for c in table.columns])
-            encoder = encoder_of(wired.schema, sink.written)
             statement = sql.SQL("copy {} from stdin (format binary)").format(sql.Identifier(table.schema, table.name))
             with conn.cursor().copy(statement) as copy:
-                copy.write(encoder.write_header() + encoder.write_batch(wired) + encoder.finish())
+                copy.write(COPY_BEGINS + encode_batch(wired, sink.written) + COPY_ENDS)
     except (psycopg.DatabaseError, OverflowError):
         return True
     finally:

@@ -27,7 +27,7 @@ from ratchet.ledger.work import ChunkSum, OffsetRange, Relation, SinkVote, Slice
 from ratchet.sinks import chunks as chunk_codec
 from ratchet.sinks import delta
 from ratchet.sinks.checksum import MODULUS, batch_checksum
-from ratchet.sinks.encoding.binary import encoder_of, wire_batch
+from ratchet.sinks.encoding.binary import COPY_BEGINS, COPY_ENDS, encode_batch, wire_batch
 from ratchet.sinks.encoding.forms import canonicalize
 from ratchet.sinks.encoding.spans import Span, outside_ranges
 from ratchet.sinks.first import First
@@ -299,14 +299,13 @@ class Writer:
         columns = sql.SQL(", ").join(map(sql.Identifier, first.schema.names))
         relation = sql.Identifier(*self._into.relations[sink.name])
         statement = sql.SQL("copy {} ({}) from stdin (format binary)").format(relation, columns)
-        encoder = encoder_of(first.schema, sink.written)
         assert self._conn is not None, "rows are on their way"
         with driver_of(self._conn).cursor() as cursor:
             with cursor.copy(statement) as copy:
-                copy.write(encoder.write_header())
+                copy.write(COPY_BEGINS)
                 for batch in chain([first], wired):
-                    copy.write(encoder.write_batch(batch))
-                copy.write(encoder.finish())
+                    copy.write(encode_batch(batch, sink.written))
+                copy.write(COPY_ENDS)
             if cursor.rowcount != rows:
                 raise WritingFailed(
                     f"{self._where}: sink {sink.name!r}: PostgreSQL stored {cursor.rowcount:,} of "

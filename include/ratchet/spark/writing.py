@@ -14,7 +14,7 @@ from pyspark.sql.types import StringType, StructField, StructType
 
 from ratchet.ledger.work import OffsetRange, Tag
 from ratchet.sinks.checksum import MODULUS, batch_checksum
-from ratchet.sinks.encoding.binary import COPY_ENDS, encoder_of, wire_batch
+from ratchet.sinks.encoding.binary import encode_batch, wire_batch
 from ratchet.sinks.encoding.forms import canonicalize
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import ALL
@@ -147,18 +147,10 @@ class Encoding(_Keeping):
         if kept is None:
             return
         batches = kept.combine_chunks().to_batches(max_chunksize=max(1, kept.num_rows * PART_BYTES // kept.nbytes))
-        wired = [wire_batch(batch, self.sink.written) for batch in batches]
-        encoder = encoder_of(wired[0].schema, self.sink.written)
         # Each task's rows are the middle of one COPY.
-        encoder.write_header()
-        for batch in wired:
-            yield _part(encoder.write_batch(batch))
-        # The encoder keeps some of what it was given.
-        yield _part(encoder.finish().removesuffix(COPY_ENDS))
-
-
-def _part(encoded: bytes) -> pa.RecordBatch:
-    return pa.record_batch([pa.array([encoded], pa.binary())], ["part"])
+        for batch in batches:
+            part = encode_batch(wire_batch(batch, self.sink.written), self.sink.written)
+            yield pa.record_batch([pa.array([part], pa.binary())], ["part"])
 
 
 def summed(rows: DataFrame, sink: Sink, ranges: tuple[OffsetRange, ...], private: bool = False) -> tuple[int, int]:

@@ -10,7 +10,7 @@ from ratchet import Append, Json, Pipeline, Topic
 from ratchet.operate.migrate import migrate
 from ratchet.operate.replays.diff import differences
 from ratchet.protocol.commit import commit
-from ratchet.sinks.encoding.binary import COPY_ENDS, encoder_of, wire_batch
+from ratchet.sinks.encoding.binary import encode_batch, wire_batch
 from ratchet.sinks.lookup import sink_of
 from ratchet.values.arrow import arrow_type
 
@@ -52,10 +52,7 @@ def test_diff_ignores_the_collation_of_user_tables(ledger, log, collation):
             "_n": [0 for _ in at],
         }
         batch = pa.RecordBatch.from_pydict({c.name: pa.array(cells[c.name], arrow_type(c.type)) for c in sink.written})
-        batch = wire_batch(batch, sink.written)
-        encoder = encoder_of(batch.schema, sink.written)
-        encoder.write_header()
-        take(sink, iter([bytes(encoder.write_batch(batch)), encoder.finish().removesuffix(COPY_ENDS)]))
+        take(sink, iter([encode_batch(wire_batch(batch, sink.written), sink.written)]))
 
     (found,) = differences(ledger, OWN, again, 1, 1)
     (of,) = [of for of in found.sinks if of.sink == "mine"]

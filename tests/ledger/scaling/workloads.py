@@ -33,7 +33,7 @@ from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.replays.diff import differences
 from ratchet.operate.verify import verify
 from ratchet.protocol.compact import compact
-from ratchet.sinks.encoding.binary import encoder_of
+from ratchet.sinks.encoding.binary import encode_batch
 from ratchet.sinks.lookup import sinks_of
 from ratchet.testing import Record, Sandbox
 from ratchet.values.endpoint import Endpoint
@@ -203,9 +203,7 @@ class Workload(Sandbox):
             outputs = {name: rows[: len(rows) // 2] for name, rows in sandbox_outputs(self, work).items()}
             for sink in (each for each in sinks_of(self.spec) if each.name in outputs):
                 rows = sink.combine(outputs[sink.name])
-                encoder = encoder_of(rows.schema, sink.written)
-                encoder.write_header()
-                consume(sink, [encoder.write_batch(each) for each in rows.to_batches()])
+                consume(sink, [encode_batch(each, sink.written) for each in rows.to_batches()])
 
         (difference,) = differences(self._ledger, self.spec, reprocess, 4, 4, accept_loss=True)
         assert difference.sinks[0].removed

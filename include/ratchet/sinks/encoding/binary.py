@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 
 import numpy as np
 import pyarrow as pa
@@ -18,22 +17,6 @@ COPY_BEGINS, COPY_ENDS = b"PGCOPY\n\xff\r\n\x00" + bytes(8), b"\xff\xff"
 """The header and trailer of a binary COPY."""
 
 
-@dataclass(frozen=True)
-class Encoder:
-    """Returns the bytes of one COPY."""
-
-    documents: Collection[str]
-
-    def write_header(self) -> bytes:
-        return COPY_BEGINS
-
-    def write_batch(self, batch: pa.RecordBatch, /) -> bytes:
-        return encode_rows(batch, self.documents)
-
-    def finish(self) -> bytes:
-        return COPY_ENDS
-
-
 def wire_batch(batch: pa.RecordBatch, columns: Sequence[Column]) -> pa.RecordBatch:
     """Convert UUIDs to their 16 bytes and times of day to microseconds."""
     for column in columns:
@@ -44,9 +27,9 @@ def wire_batch(batch: pa.RecordBatch, columns: Sequence[Column]) -> pa.RecordBat
     return batch
 
 
-def encoder_of(schema: pa.Schema, columns: Sequence[Column]) -> Encoder:
-    """Return an encoder for this schema that writes documents, which are text in Arrow, as jsonb."""
-    return Encoder({c.name for c in columns if is_document(c.type)})
+def encode_batch(wired: pa.RecordBatch, columns: Sequence[Column]) -> bytes:
+    """Return the tuples of a batch from `wire_batch`. Documents, which are text in Arrow, become jsonb."""
+    return encode_rows(wired, {c.name for c in columns if is_document(c.type)})
 
 
 def _wire(kind: Type, array: pa.Array) -> pa.Array:

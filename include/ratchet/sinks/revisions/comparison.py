@@ -137,13 +137,10 @@ def copy(conn: Connection, into: Table, sink: Sink, txid: int, parts: Iterable[b
 
 def as_copy_data(sink: Sink, rows: pa.Table) -> Iterator[bytes]:
     """Encode rows of the written columns for `copy`."""
-    from ratchet.sinks.encoding.binary import encoder_of, wire_batch
+    from ratchet.sinks.encoding.binary import encode_batch, wire_batch
 
     for batch in rows.combine_chunks().to_batches():
-        wired = wire_batch(batch, sink.written)
-        encoder = encoder_of(wired.schema, sink.written)
-        encoder.write_header()
-        yield encoder.write_batch(wired) + encoder.finish().removesuffix(COPY_ENDS)
+        yield encode_batch(wire_batch(batch, sink.written), sink.written)
 
 
 def export(conn: Connection, table: Table, sink: Sink, txid: int) -> Iterator[bytes]:

@@ -12,7 +12,7 @@ from psycopg import sql
 from sqlalchemy.dialects.postgresql.base import PGDialect
 
 from ratchet.destinations.text_encoder import encode_key, encode_objects
-from ratchet.sinks.encoding.binary import encoder_of, wire_batch
+from ratchet.sinks.encoding.binary import COPY_BEGINS, COPY_ENDS, encode_batch, wire_batch
 from ratchet.sinks.encoding.forms import canonicalize
 from ratchet.sinks.types import sql_type
 from ratchet.spec.columns import parse_columns
@@ -31,9 +31,8 @@ def compare(url: str, columns: str, table: pa.Table, pieces: list[slice]) -> Non
     with psycopg.connect(url) as conn:
         conn.execute(f"create temp table given ({declared}, n bigint)")
         wired = wire_batch(rows, fields).append_column("n", pa.array(range(len(rows))))
-        encoder = encoder_of(wired.schema, fields)
         with conn.cursor().copy("copy given from stdin (format binary)") as copy:
-            copy.write(encoder.write_header() + encoder.write_batch(wired) + encoder.finish())
+            copy.write(COPY_BEGINS + encode_batch(wired, fields) + COPY_ENDS)
         selected = sql.SQL(", ").join([sql_reference.json_of(fields), *map(sql_reference.key_of, keys)])
         result = conn.execute(sql.SQL("select {} from given order by n").format(selected))
         expected = [tuple(cell.encode() if isinstance(cell, str) else cell for cell in row) for row in result]
