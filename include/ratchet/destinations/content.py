@@ -138,11 +138,6 @@ class Content:
                 self._report(row_count)
             self._finish(row_count)
 
-    def joined(self, text: sql.Composable) -> Generator[bytes]:
-        """Like `streamed`, for the UTF-8 of one text expression."""
-        with closing(self.streamed([streams.Stream(sql.SQL("textsend({})").format(text))])) as chunks:
-            yield from (chunk.data[0] for chunk in chunks)
-
     def matching(
         self, columns: Sequence[sql.Composable], condition: sql.Composable, limit: int
     ) -> list[tuple[Any, ...]]:

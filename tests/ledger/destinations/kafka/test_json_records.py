@@ -208,23 +208,27 @@ def test_records_stop_at_a_bad_row_or_trial_limit(grouped: Change):
     assert str(raised.value).startswith(f"{expected[first][2].decode()}: column d has a value that JSON cannot")
 
 
+def utf8(text: sql.Composable) -> list[streams.Stream]:
+    return [streams.Stream(sql.SQL("textsend({})").format(text))]
+
+
 @pytest.mark.slow
 def test_large_values_do_not_enlarge_chunks(change: Change, grouped: Change):
     change.conn.execute("update shuffled set t = repeat('x', 4000), j = '1e3999' where _partition = 5")
     for column in parse_columns("t string, j json"):
         narrow = replace(change, fields=(column,))
-        chunks = narrow.joined(sql.SQL("coalesce({}::text, '')").format(sql.Identifier(column.name)))
-        assert max(map(len, chunks)) == 12_000
+        chunks = narrow.streamed(utf8(sql.SQL("coalesce({}::text, '')").format(sql.Identifier(column.name))))
+        assert max(len(chunk.data[0]) for chunk in chunks) == 12_000
         assert list(assembled(narrow)) == rendered(narrow)
 
 
 @pytest.mark.slow
 def test_an_abandoned_or_failed_read_leaves_no_thread_or_cursor(grouped: Change):
-    threads, chunks = set(threading.enumerate()), grouped.joined(sql.SQL("_offset::text"))
+    threads, chunks = set(threading.enumerate()), grouped.streamed(utf8(sql.SQL("_offset::text")))
     next(chunks)
     chunks.close()
     assert grouped.conn.execute("select name from pg_cursors").fetchall() == []
-    chunks = grouped.joined(sql.SQL("(1 / (15 - _partition))::text"))
+    chunks = grouped.streamed(utf8(sql.SQL("(1 / (15 - _partition))::text")))
     next(chunks)
     with pytest.raises(StageMismatch, match="its rows cannot be read"):
         list(chunks)
