@@ -18,7 +18,7 @@ import pyarrow as pa
 from ratchet.formats.alternatives import choose
 from ratchet.formats.cells import Cell
 from ratchet.formats.columnar import nested, text
-from ratchet.formats.columnar.arrays import Rows, Vector, epoch_timestamps, within_years
+from ratchet.formats.columnar.arrays import Rows, Vector, convert_each, epoch_timestamps, within_years
 from ratchet.formats.columnar.fallback import ValueRows, fallback_indexes, merge_with_fallback
 from ratchet.formats.columnar.local_times import to_instants
 from ratchet.formats.json.paths import path_of, paths_of
@@ -180,11 +180,11 @@ def vector(kind: Type, cells: list[Any]) -> Vector:
     if not types:
         return nested.nulls(kind, len(cells))
     if len(types) == 1:
-        return _vectorized(kind, types.pop(), cells) or _convert_each(kind, cells)
+        return _vectorized(kind, types.pop(), cells) or convert_each(kind, cells, Objects(), Objects.cell)
     common = max(types, key=Counter(map(type, cells)).__getitem__)
     usual = _vectorized(kind, common, [cell if type(cell) is common else None for cell in cells])
     if usual is None:
-        return _convert_each(kind, cells)
+        return convert_each(kind, cells, Objects(), Objects.cell)
     rows = [row for row, cell in enumerate(cells) if type(cell) is not common and cell is not None]
     indexes = np.full(len(cells), -1)
     indexes[rows] = np.arange(len(rows))
@@ -277,22 +277,6 @@ def _timestamps(kind: Timestamp, cells: list[Any]) -> Vector | None:
     if kind.zone is None:
         return result
     return to_instants(result, kind.zone, pa.array([cell is not None and cell.tzinfo is None for cell in cells]))
-
-
-def _convert_each(kind: Type, cells: list[Any]) -> Vector:
-    objects = Objects()
-    found: list[Any] = []
-    declined: list[int] = []
-    cut: list[int] = []
-    for row, value in enumerate(cells):
-        before, cell = objects.cut, None
-        try:
-            cell = objects.cell(kind, value)
-        except Unfit:
-            declined.append(row)
-        cut += [row] * (objects.cut - before)
-        found.append(cell)
-    return Vector(pa.array(found, arrow_type(kind)), np.array(declined, np.int64), np.array(cut, np.int64))
 
 
 def chosen_path(value: dict[str, Any], paths: Sequence[tuple[str, ...]]) -> tuple[str, ...]:

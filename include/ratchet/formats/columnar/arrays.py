@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.formats.cells import NULL, Cell, Cells
+from ratchet.formats.cells import Cell, Cells
+from ratchet.formats.objects import Objects
 from ratchet.spec.types import (
     Decimal,
     Timestamp,
@@ -22,6 +23,7 @@ from ratchet.values.unfit import Unfit
 
 Data = np.ndarray[Any, np.dtype[np.uint8]]
 Rows = np.ndarray[Any, np.dtype[np.int64]]
+Reader = TypeVar("Reader", Cells, Objects)
 _NONE: Rows = np.empty(0, np.int64)
 _MAX_DIGITS = 38
 _DAY = 86_400_000_000
@@ -63,7 +65,7 @@ def epoch_timestamps(kind: Timestamp, cells: list[int | None]) -> Vector:
             numbers = None
         if numbers is not None and _within(numbers, (moments.EARLIEST + _DAY) // factor, bound):
             return Vector(pc.multiply(numbers, factor).cast(pa.timestamp("us", "UTC")), _NONE, _NONE)
-    return convert_each(kind, cells, lambda reader, number: reader.of_text(kind, str(number).encode()))
+    return convert_each(kind, cells, Cells(), lambda reader, kind, number: reader.of_text(kind, str(number).encode()))
 
 
 def parse_timestamps(kind: Timestamp, texts: pa.Array) -> Vector:
@@ -75,7 +77,9 @@ def parse_timestamps(kind: Timestamp, texts: pa.Array) -> Vector:
             except pa.ArrowInvalid:
                 continue
             return _truncate(parsed, texts, unit, kind.strict)
-    return convert_each(kind, texts.to_pylist(), lambda reader, text: reader.of_text(kind, text.encode()))
+    return convert_each(
+        kind, texts.to_pylist(), Cells(), lambda reader, kind, text: reader.of_text(kind, text.encode())
+    )
 
 
 def _truncate(parsed: pa.Array, texts: pa.Array, unit: str, strict: bool) -> Vector:
@@ -126,18 +130,17 @@ def _within(numbers: pa.Array, least: int, greatest: int) -> bool:
     return low is None or (least <= low and high < greatest)
 
 
-def convert_each(kind: Type, cells: Iterable[Any], read: Callable[[Cells, Any], Cell]) -> Vector:
-    """Convert cells one by one with `Cells`, declining those that raise Unfit."""
-    reader = Cells()
+def convert_each(kind: Type, cells: Iterable[Any], reader: Reader, read: Callable[[Reader, Type, Any], Cell]) -> Vector:
+    """Convert cells one by one, declining those for which `read` raises Unfit."""
     result: list[Any] = []
     declined: list[int] = []
     cut: list[int] = []
     for i, cell in enumerate(cells):
         value = None
-        if cell is not None and cell != NULL:
+        if cell is not None:
             before = reader.cut
             try:
-                value = read(reader, cell)
+                value = read(reader, kind, cell)
             except Unfit:
                 declined.append(i)
             cut += [i] * (reader.cut - before)

@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from ratchet.formats.cells import ties
+from ratchet.formats.cells import Cells, ties
 from ratchet.formats.columnar.arrays import Data, Rows, Vector, convert_each
 from ratchet.formats.columnar.local_times import lacks_zone, to_instants
 from ratchet.formats.columnar.scan import gather_binary
@@ -97,7 +97,7 @@ def convert(kind: Type, data: Data, spans: Spans, quoted_numbers: bool) -> Vecto
             return vector
         case _:
             cells = _raw(data, spans).to_pylist()
-            return convert_each(kind, cells, lambda reader, raw: reader.of_json(kind, raw))
+            return convert_each(kind, cells, Cells(), Cells.of_json)
 
 
 def split(data: Data, spans: Spans, *, of_rows: bool) -> tuple[States, Offsets, Spans, int]:

@@ -9,13 +9,13 @@ import numpy as np
 import pyarrow as pa
 from msgspec import Raw
 
-from ratchet.formats.cells import Cell, Cells, members_of
+from ratchet.formats.cells import NULL, Cell, Cells, members_of
 from ratchet.formats.columnar.arrays import Vector, convert_each
 from ratchet.formats.columnar.fallback import merge_with_fallback
 from ratchet.formats.json.decoder import JsonDecoder, is_too_deep
 from ratchet.formats.port import Decoded
 from ratchet.spec.columns import Column
-from ratchet.spec.types import Binary
+from ratchet.spec.types import Binary, Type
 from ratchet.values.arrow import arrow_schema
 
 _bytes_of = msgspec.json.Decoder(bytes).decode
@@ -54,13 +54,11 @@ def _members(text: bytes) -> dict[str, Raw]:
 def _vector(column: Column, objects: list[dict[str, Raw]]) -> Vector:
     name, kind = column.name, column.type
     cells: Iterator[bytes | None] = (bytes(members[name]) if name in members else None for members in objects)
-    return convert_each(
-        kind, cells, _binary if isinstance(kind, Binary) else lambda reader, raw: reader.of_json(kind, raw)
-    )
+    return convert_each(kind, cells, Cells(), _binary if isinstance(kind, Binary) else Cells.of_json)
 
 
-def _binary(reader: Cells, raw: bytes) -> Cell:
+def _binary(reader: Cells, kind: Type, raw: bytes) -> Cell:
     try:
-        return _bytes_of(raw)
+        return None if raw == NULL else _bytes_of(raw)
     except msgspec.MsgspecError:
-        return reader.of_json(Binary(), raw)
+        return reader.of_json(kind, raw)
