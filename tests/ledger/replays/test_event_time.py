@@ -319,6 +319,16 @@ def test_a_replaced_time_pattern_can_move_expired_records(load, scan_expired, pa
 
 
 @slow
+def test_time_patterns_do_not_move_epoch_times(load, scan_expired):
+    columns = "v int, at timestamp(seconds)"
+    record = sale(4, at=int(day(4).timestamp()))
+    box = load(with_format(Json(columns, time_patterns=["%m/%d/%Y"]), keep_records=None), [record])
+    box.deploy(with_format(Json(columns, time_patterns=["%d/%m/%Y"])))
+    scan_expired(box)
+    assert overlap(box, "2025-03-05") == Overlap()
+
+
+@slow
 def test_a_new_route_leaves_the_dates_of_expired_records(load, scan_expired):
     first = declare(keep_records=None)
     box = load(first, [sale(2)])

@@ -95,7 +95,8 @@ def _field_of(source: Topic, name: str) -> _Field:
         # CloudEvents has these options on the format of its data.
         options = options.get("data", options)
         meaning = (kind.unit, options.get("timezone")) if isinstance(kind, Timestamp) else (str(kind),)
-        return _Field(meaning, frozenset(locations_of(source, column)), frozenset(options.get("time_patterns", ())))
+        patterns = () if isinstance(kind, Timestamp) and kind.unit else options.get("time_patterns", ())
+        return _Field(meaning, frozenset(locations_of(source, column)), frozenset(patterns))
     return _Field()
 
 
