@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+import traceback
 from contextlib import suppress
 from pathlib import Path
 
@@ -66,13 +67,17 @@ def crash(df: DataFrame) -> dict[str, DataFrame]:
 
 
 def waiting(file: str):
-    """A function for Spark's workers, which have no modules of the tests."""
+    """A function for Spark's workers, which have no modules of the tests.
+
+    It does not wait in the probe of the transform, because tests aim their faults at a task that writes rows.
+    """
+    is_probe = any(frame.filename.endswith("frame_trial.py") for frame in traceback.extract_stack())
 
     def wait(value: int) -> int:
         import os
         import time
 
-        while os.path.exists(f"{file}.wait"):
+        while not is_probe and os.path.exists(f"{file}.wait"):
             with open(f"{file}.waiting.{os.getpid()}", "w"):
                 time.sleep(0.1)
         return value
