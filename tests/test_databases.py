@@ -11,6 +11,7 @@ from .upgrade.format1.test_conversion import CATALOG
 SPEC = Pipeline(name="p", source=Topic("t", value=Json("n int")), sinks=[Append("numbers", columns="n int")])
 
 
+@pytest.mark.slow
 def test_copied_ledger_equals_a_migrated_one(postgres):
     server = postgres.ledger_url
     with Sandbox(SPEC, server) as copied, Sandbox(SPEC, server, setup="select 1") as migrated:
@@ -21,6 +22,7 @@ def test_copied_ledger_equals_a_migrated_one(postgres):
             box.query("select 1")
 
 
+@pytest.mark.slow
 def test_copies_share_no_rows(postgres):
     for n in (1, 2):
         with Sandbox(SPEC, postgres.ledger_url) as box:

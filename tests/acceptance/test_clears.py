@@ -18,6 +18,7 @@ def times(records: list[Record], factor: int) -> list[Record]:
     return [record._replace(v=record.v * factor) for record in records]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I7")
 def test_clearing_a_committed_run_puts_a_new_result_in_place_of_the_old_and_holds_nobody_up(warm: Line):
     warm.publish(20)

@@ -64,6 +64,7 @@ def test_a_backlog_drains_by_itself_several_at_once_in_order(warm: Line):
     warm.is_whole()
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I3")
 def test_one_that_is_prepared_before_its_predecessor_waits_deferred(warm: Line):
     warm.publish(100)

@@ -29,6 +29,7 @@ def contents(box):
     return [box.ids(sink.name) for sink in SINKS]
 
 
+@pytest.mark.all
 def test_a_subscriber_of_all_tables_follows_a_replay(cluster):
     with psycopg.connect(cluster.url, autocommit=True) as conn:
         conn.execute("alter system set wal_level = logical")
@@ -55,6 +56,7 @@ def test_a_subscriber_of_all_tables_follows_a_replay(cluster):
                 subscriber.execute("drop subscription copy")
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("gates", [(), (Condition("has rows", "exists (select from plain)"),)])
 def test_a_crash_leads_to_reprocessing(cluster, monkeypatch, gates):
     # The sandbox could not drop its database through a connection from before the crash.

@@ -68,6 +68,7 @@ def sent_as(attributes: dict, mode: str, data: dict | None) -> Message:
     return structured(said, **({"data": data} if mode == "structured" else {"data_base64": coded}))
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(events=st.lists(EVENT, max_size=6))
 def test_events_of_both_modes_beside_each_other_come_back(events):

@@ -48,6 +48,7 @@ def framings(framing, values, headers) -> list:
     return [str(each) if isinstance(each, Exception) else each for _, each in sorted(pairs, key=lambda pair: pair[0])]
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("framing", [Framing("value", "BINARY"), MessageFraming("value")], ids=["avro", "protobuf"])
 def test_a_batch_is_framed_like_its_single_values(framing):
     random = Random(1)

@@ -42,7 +42,8 @@ def doubtful(columns: str, values: list[bytes], rows: RowsOf = "object") -> set[
     return Program(parse_columns(columns), rows, False, MAX_DEPTH).scan(pa.array(values, pa.binary())).doubtful
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("seed", range(4))
 def test_random_records_give_the_rows_and_errors_of_the_exact_reader(seed: int) -> None:
     random = Random(seed)

@@ -143,7 +143,7 @@ def capped(path, value, name="zstd"):
     return subprocess.check_output(command, text=True, cwd=Path(__file__).parents[2])
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.all] * (name != "zstd")) for name in CODECS])
 def test_a_value_of_200_mb_is_refused_without_loading_it(tmp_path, name):
     output = capped(tmp_path / "batch.json", bytes(200_000_000), name)

@@ -25,7 +25,7 @@ SEED = int(os.environ.get("RATCHET_DECODE_SEED") or 1)
 BATCH = 4_000
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("kind", TOPICS)
 def test_every_message_is_the_rows_that_python_reads_or_a_dead_letter(kind):
     check(kind, 2_300)

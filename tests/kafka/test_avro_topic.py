@@ -75,7 +75,7 @@ def read_by(schema: str, value: bytes) -> dict:
     return schemaless_reader(BytesIO(value[5:]), json.loads(schema), None)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_values_of_every_type_are_read_back_from_avro(ledger, kafka_properties, make_topic):
     with answering(UNKNOWN, KNOWN) as server:

@@ -135,7 +135,7 @@ def test_dead_attempts_are_deleted_unpublished(pipeline):
     assert pipeline.staged_txids == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_new_partitions_and_a_lower_limit_lose_nothing(pipeline, client, configure):
     with without_publishing():
         first = pipeline.run("a", wide_row)
@@ -184,8 +184,7 @@ def test_a_committed_record_waits_for_a_sufficient_limit(pipeline, configure):
     pipeline.check_topic(begun, make=wide_row)
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("key", "setting", "strict", "relaxed"),
     [("secret" * 500, "max.message.bytes", 2000, 20_000), (None, "cleanup.policy", "compact", "delete")],

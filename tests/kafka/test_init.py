@@ -72,6 +72,7 @@ def test_columns_are_suggested_by_the_first_records():
     assert columns(b"[1]", b"x", b"{}") is None
 
 
+@pytest.mark.slow
 @pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     "more",
@@ -166,7 +167,7 @@ ROW = struct(ID=plain("int64"), total=decimal(2))
 PAYLOAD = {"ID": 1, "total": "BOI="}
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("options", [(), ("--columns", "id bigint from ID, total decimal(12,2)")])
 @pytest.mark.parametrize(
     ("value", "declaration"),

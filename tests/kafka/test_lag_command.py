@@ -42,6 +42,7 @@ def specs(tmp_path, monkeypatch, make_topic) -> dict[str, Pipeline]:
     return made
 
 
+@pytest.mark.slow
 def test_how_far_each_line_is_behind_is_one_row_of_80_columns(ledger_url, specs, client, kafka_properties):
     env = {
         "RATCHET_LEDGER_URL": ledger_url,

@@ -61,6 +61,7 @@ def told(line: Line, receiver, ledger_url, kafka_properties) -> Iterator[Receive
         thread.join(60)
 
 
+@pytest.mark.slow
 def test_each_commit_is_a_run_from_the_topic_to_the_tables(line: Line, told: Receiver, ledger_url, kafka_properties):
     txids = [line.do(run).claim.txid for run in "ab"]
     until("all events have come", lambda: len(told.events) >= 4, 60)

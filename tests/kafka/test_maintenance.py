@@ -119,6 +119,7 @@ def test_a_retry_is_named_after_its_own_transaction(rig):
     assert [run_id.rpartition("_")[0] for _, run_id in rig.started] == ["maintenance_2"]
 
 
+@pytest.mark.slow
 def test_what_each_of_many_pipelines_needs_is_done_and_what_fails_for_one_holds_up_no_other(rig):
     waiting, idle, new = rig.pipeline("waiting", 3), rig.pipeline("idle", 2), rig.pipeline("new", 1)
     lost, busy, queued = rig.pipeline("lost", 2), rig.pipeline("busy", 2), rig.pipeline("queued", 2)

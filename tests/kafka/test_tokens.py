@@ -84,6 +84,7 @@ def offsets(properties: dict[str, str]) -> None:
         client.offsets("any")
 
 
+@pytest.mark.all
 def test_all_clients_get_in_by_one_token(secure, properties, identity, caplog):
     topic = make_topic(secure.kafka, 2)
     write_everything(secure.kafka, topic, 2, rounds=2)

@@ -21,6 +21,7 @@ def admin(kafka_properties):
     admin.close()
 
 
+@pytest.mark.slow
 def test_ends_retention_sizes_and_times_of_many_topics_are_asked_for_together(kafka_properties, admin):
     settings = {"retention.ms": "-1", "retention.bytes": "123456"}
     admin.create_topics([NewTopic("held", 2, 1, topic_configs=settings), NewTopic("other", 1, 1)])

@@ -119,7 +119,7 @@ def ended(tasks: list[asyncio.Task[None]]) -> Iterator[None]:
             task.cancel()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_each_pipeline_is_told_of_its_own_records_once_and_of_no_others(rig: Rig):
     at_once, many = rig.pipeline("at_once"), rig.pipeline("many", runs=Arrivals(min_records=10))
     idle, later = rig.pipeline("idle"), rig.pipeline("later", made=False)
@@ -177,7 +177,7 @@ def test_a_line_that_begins_at_the_ends_is_begun_before_its_first_records_come(r
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig, monkeypatch):
     # No request may wait for a backoff to expire.
     for name in ("MIN_BACKOFF_SECONDS", "MAX_BACKOFF_SECONDS"):

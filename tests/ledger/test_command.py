@@ -24,7 +24,7 @@ from .staging import SPEC, Log, appended, committed, planned, prepare, start, st
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_it_is_the_same_in_a_process_of_its_own(ledger_url, ratchet):
     for arguments in (["status", "line"], ["status", "--json"], ["void", "line", "7", "--reason", "x"]):
         assert ratchet(*arguments) == ratchet(*arguments, PYTHONPATH=str(ROOT))
@@ -242,7 +242,7 @@ MISFITS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_migrate_does_what_it_can_and_one_pipeline_alone_where_it_is_asked(ledger, log, ratchet, tmp_path):
     committed(ledger, log, "a")
     (tmp_path / "misfits").mkdir()
@@ -345,7 +345,7 @@ def completed(*words: str, **env: str) -> set[str]:
     return set(done.stdout.split())
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_shell_completes_pipelines_and_codes(tmp_path):
     assert {"RAT-301", "RAT-306"} <= completed("ratchet", "explain", "RAT-3")
     # A shell has no use for what is wrong with a spec.

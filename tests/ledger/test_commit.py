@@ -138,7 +138,7 @@ def test_what_the_server_cannot_do_now_fails_that_transaction_alone_and_is_tried
     assert commit(ledger, SPEC, second.claim).txids == (2,)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_of_transaction_10_the_stages_stay_when_those_of_transaction_1_are_discarded(ledger, log):
     log.stable = {0: 500, 1: 500}
     done = []

@@ -59,6 +59,7 @@ def test_a_begin_and_its_own_settle_at_once_leave_one_claim_that_is_ended_or_hel
     is_whole(ledger, *done)
 
 
+@pytest.mark.slow
 def test_two_runs_that_find_the_same_abandoned_work_at_once_adopt_it_once(ledger, log, stages):
     log.stable = {0: 400, 1: 400}
     done = []

@@ -60,6 +60,7 @@ def rich(ledger_url):
         yield opened
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I3", "I7")
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.all) for seed in (1, 2))])
 def test_whatever_is_revised_in_whatever_order_the_sinks_are_the_fold_of_the_newest_deltas(rich, seed):

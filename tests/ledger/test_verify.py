@@ -149,7 +149,7 @@ def test_the_demos_table_shows_what_was_committed(whole):
     assert watch.overlap(whole, SPEC.name).transactions == 1
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_since_a_transaction_what_is_before_it_is_taken_as_verified_and_what_follows_is_not(whole, log):
     """Also a revision of an older one, whose commit stands in the chain between later ones."""
     fourth = start(whole, SPEC, log, "d")

@@ -78,7 +78,7 @@ def test_sequence_recovers(postgres, tmp_path, name):
         operator.check_verify()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_added_topic_recovers_from_a_compacted_backlog(postgres, kafka_properties, tmp_path):
     commit = "commit_records", (2, 2, 2)
     added = ("deploy", [("First", None)]), commit, ("add_destination", "sink_0", "KafkaTopic", False)
@@ -143,6 +143,7 @@ def test_erasure_reaches_revisable_destinations_and_stops_at_others(postgres, tm
         operator.check_verify()
 
 
+@pytest.mark.slow
 def test_detaching_a_direct_sink_before_the_first_run_pauses(postgres, tmp_path):
     with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
         perform(operator, "deploy", [(DIRECT, "Parquet files")])

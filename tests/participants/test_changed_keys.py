@@ -53,7 +53,8 @@ def out(tmp_path):
     return Observer(tmp_path)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("kind", SINKS)
 def test_replay_sends_only_changes(sandbox, out, kind):
     box = sandbox(spec_of(out.to, kind), deliver=True)
@@ -113,7 +114,7 @@ def test_catch_up_mixes_commits_and_replays(sandbox, out):
     assert out.received() == "b d"
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("gap", ["from here", pytest.param("added later", marks=pytest.mark.all)])
 def test_replay_fills_a_gap_once(sandbox, out, gap):
     box = sandbox(spec_of(out.to if gap == "from here" else ()), deliver=True)

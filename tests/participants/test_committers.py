@@ -90,7 +90,7 @@ def test_the_overdraft_example_depends_on_order_and_refuses_revisions(sandbox):
             revise(2)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_rows_added_and_removed_of_each_sink(sandbox, null_keys):
     def spec(kind):
         sinks = (
@@ -232,7 +232,7 @@ def assert_fails(box, action, marker, message):
     assert box.query("select from audit union all select from totals") == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I3")
 def test_a_failure_names_its_line_and_leaves_nothing(sandbox):
     box = sandbox(spec_of(), setup=SETUP)

@@ -82,6 +82,7 @@ def test_a_correct_key_value_store_passes(tmp_path, total):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("name", "scenario"),
     [

@@ -65,7 +65,7 @@ def test_deliveries_replays_and_reattachment(sandbox, tmp_path, monkeypatch):
     assert notes(tmp_path) == [(2, False, ["b"]), (3, False, ["c"])] and box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_failure_names_its_line_and_the_delivery_is_repeated(sandbox, tmp_path, monkeypatch):
     box = sandbox(spec_of(Recording.at(tmp_path)), deliver=True)
     box.commit([{"note": "a"}])

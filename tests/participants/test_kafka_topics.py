@@ -35,6 +35,7 @@ def ids(properties, large, small, level="read_committed"):
     return [sorted(json.loads(record.value)["id"] for record in records) for records in topics]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1", "I3")
 def test_a_consumer_gets_all_of_a_transaction_or_none(routed, kafka_properties, monkeypatch):
     def die(self, *arguments):

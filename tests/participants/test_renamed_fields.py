@@ -189,6 +189,7 @@ def in_cents(records: pa.Table):
     return {"sums": records.drop_columns("amount").append_column("amount", amount)}
 
 
+@pytest.mark.slow
 def test_changed_unit_is_converted_in_a_transform(sandbox):
     box = sandbox(totals())
     with pytest.raises(Refused, match="If its unit or meaning changed too, declare the new field as another column"):

@@ -156,7 +156,7 @@ def test_limits_of_a_route_do_not_block_a_replay():
     assert next(replace(intake, was_committed=True).decode(iter([batch]))).rows["n"].to_pylist() == [1]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_table_joins_later(sandbox):
     box = sandbox(routed(PRICES))
     box.commit([Record("1", "x", topic="prices"), Record("bad", "y", topic="prices")])
@@ -221,6 +221,7 @@ def test_totals_in_a_route(sandbox):
     assert box.verify() == []
 
 
+@pytest.mark.slow
 def test_history_recipe(sandbox):
     box = sandbox(MIRROR)
     box.query(HISTORY_VIEW)

@@ -1,5 +1,7 @@
 """A committer on a composite key with nulls, a reserved column name and placeholder-like text."""
 
+import pytest
+
 from ratchet import Accumulate, Committer, Json, Pipeline, Topic
 
 COLUMNS = "k string, order int"
@@ -11,6 +13,7 @@ def record(batch):
     CALLS.append([[(row["k"], row["order"], row["n"]) for row in rows] for rows in states])
 
 
+@pytest.mark.slow
 def test_old_and_new_state_follow_commits_and_a_replay(sandbox):
     CALLS.clear()
     sinks, committer = [Accumulate("counts", key=COLUMNS, count="n")], Committer(f"{__name__}:record", revisable=True)

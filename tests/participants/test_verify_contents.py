@@ -140,7 +140,7 @@ def extreme_rows(records: pa.Table) -> dict[str, pa.Table]:
     return dict.fromkeys(records["who"][0].as_py().split(), records)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @stores(*ALL, quick=["delta", "json"])
 def test_extreme_values_are_no_fault(store, deploy, monkeypatch):
     for module in ("files.reader", "postgres.reader", "storage.parquet_batches"):
@@ -177,7 +177,7 @@ def test_totals_and_first_rows_are_compared(store, deploy):
     assert sorted(damaged(compared(box))) == [[1], [2]]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("contents", [True, pytest.param(False, marks=pytest.mark.all)])
 @stores(*KEYED, "parquet", quick=["table"])
 def test_a_busy_destination_is_read_at_one_version(store, deploy, monkeypatch, contents):
@@ -314,6 +314,7 @@ def test_a_lossy_encoding_leaves_out_only_its_columns(store, deploy):
     assert damaged(compared(box)) == [[1]]
 
 
+@pytest.mark.slow
 @stores("parquet", "csv", "json", "delta", "iceberg", quick=["iceberg"])
 def test_partition_values_are_read_back(store, deploy):
     columns, by = "who string, paid boolean, due date", ("who", "paid", "due")
@@ -397,7 +398,7 @@ def test_a_delivery_that_finishes_during_verification_is_no_fault(store, deploy)
     assert damaged(verify(box._ledger, box.spec, say=lambda _: box.maintain())) == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_the_command_always_lists_what_it_did_not_check(store, deploy, monkeypatch):
     box = deploy(*delivered(store), Append("retired", columns=ID))
     box.commit(orders(1, 2))

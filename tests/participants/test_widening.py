@@ -39,7 +39,7 @@ def contents(box):
     return [indexes, *(box.query(f"select * from {sink.name} t order by t") for sink in box.spec.sinks)]  # noqa: S608
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_widened_sinks_equal_those_that_were_always_wide(sandbox):
     box, reference = sandbox(pipeline(private=True)), sandbox(wide())
     for each in (box, reference):

@@ -130,7 +130,7 @@ def test_indexed_collections_that_pass_are_accepted(ledger_url, kind):
     assert refused <= rejected and len(rejected - refused) <= 24
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_table_rows(ledger_url):
     rng = random.Random(3)
     choices = [text(rng, 23), text(rng, 22), text(rng, 24), text(rng, 200), "x" * 700]

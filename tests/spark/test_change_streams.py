@@ -21,6 +21,7 @@ def send(rig, topic, records):
     rig.send(topic, *values, keys=keys)
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("transform", ["status = 'open'", "open_orders"])
 def test_filter_deletes_and_a_later_slice_replaces_a_rejected_change(rig, transform):
     topic = rig.topic()

@@ -41,7 +41,7 @@ def faults(topic: Compacted) -> list[str]:
     return [fault for check in verify(topic.rig.ledger, topic.spec) for fault in check.faults]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_what_compaction_has_removed_is_no_loss_and_the_table_has_the_last_values(rig):
     topic = Compacted(rig)
     for n in range(4):
@@ -189,6 +189,7 @@ def test_what_retention_or_a_person_deletes_of_a_compacted_topic_is_a_loss(rig):
     assert not isinstance(lost.value, TombstonesLost)
 
 
+@pytest.mark.slow
 def test_the_spec_and_the_broker_must_say_the_same_of_compaction(rig):
     topic, kept = Compacted(rig), Compacted(rig, policy="delete")
     plain = topic.spec.source.model_copy(update={"compacted": False})

@@ -32,6 +32,7 @@ def draft_of(init, monkeypatch):
         sys.modules.pop(module, None)
 
 
+@pytest.mark.slow
 @pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("records", [BASKETS, [BASKETS]], ids=["objects", "array"])
 def test_explode_example(draft_of, session, records):

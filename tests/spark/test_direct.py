@@ -52,6 +52,7 @@ def load(rig: Rig, into: DeltaLake, transform):
     return spec
 
 
+@pytest.mark.slow
 @pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("transform", [None, shuffled, in_arrow, Sql(rows="select * from records")])
 def test_each_good_record_is_published_once(rig: Rig, tmp_path, transform):

@@ -32,6 +32,7 @@ def doctor(monkeypatch, *options: str, **given: str) -> dict[str, dict]:
     return {each["code"]: each for each in answer("doctor", done.stdout)}
 
 
+@pytest.mark.slow
 def test_a_server_that_answers_and_one_that_does_not(spark_connect, monkeypatch):
     found = doctor(monkeypatch, RATCHET_SPARK=spark_connect.spark)
     assert found["spark"]["severity"] == "ok" and "is reachable" in found["spark"]["what"]

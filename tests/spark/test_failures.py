@@ -293,6 +293,7 @@ def test_where_kafka_does_not_answer_either_that_is_the_reason(bare, spark_conne
     assert not rig.written(work, SINK)
 
 
+@pytest.mark.slow
 def test_a_ledger_that_the_workers_do_not_reach_is_worth_another_try(rig):
     spec, work = prepared(rig, every)
     with pytest.raises(LedgerUnreachable, match="slice 0, attempt 1: the ledger at .* is unreachable: .*refused"):

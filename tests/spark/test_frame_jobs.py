@@ -88,6 +88,7 @@ def after_an_action(df):
     return by_star(df)
 
 
+@pytest.mark.slow
 @pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("transform", [by_star, by_python, by_checkpoint, after_an_action])
 def test_transform_can_read_the_raw_record(rig, transform):
@@ -97,6 +98,7 @@ def test_transform_can_read_the_raw_record(rig, transform):
     assert query(rig, "select b from rows") == [('{"a": 1}',), ('{"a": 2}',)]
 
 
+@pytest.mark.slow
 def test_omitted_record_is_never_read_as_null(rig, monkeypatch):
     monkeypatch.setattr(frame_lane.QueryPlan, "may_evaluate", lambda *_: False)
     topic = rig.topic()
@@ -119,6 +121,7 @@ def test_lost_cache_doubles_nothing(rig, monkeypatch):
     assert query(rig, "select sum(records) from ratchet.kept_chunks") == [(2,)]
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(("size", "is_limited"), [(10, False), (100_000, True)])
 def test_large_records_keep_the_limit_in_bytes(rig, monkeypatch, size, is_limited):
     limit, limits, write = rig.spark.conf.get(BYTES), [], frame_lane.write

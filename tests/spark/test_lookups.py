@@ -65,6 +65,7 @@ def do(rig: Rig, spec: Pipeline, run: str) -> None:
     settle(rig.ledger, spec, Run("dag", run), succeeded=True)
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("transform", [over_tables, pytest.param(over_frames, marks=pytest.mark.all)])
 def test_a_replay_sees_what_was_valid_at_its_transactions_time(rig, monkeypatch, transform):
     monkeypatch.setattr(f"{__name__}.URL", rig.ledger.url)

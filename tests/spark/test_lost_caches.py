@@ -62,7 +62,7 @@ def spark_connect(scratch):
         yield stack
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(("released_by", "reader"), [("retry", {}), ("maintenance", {"reader": "spark"})])
 def test_a_killed_jobs_cache_is_released(rig, spark_connect, monkeypatch, released_by, reader):
     topic, url, cached = rig.topic(), spark_connect.spark, spark_connect.cached

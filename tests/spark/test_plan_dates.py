@@ -80,6 +80,7 @@ def test_plans(session, case):
             check_dates(spec, plan)
 
 
+@pytest.mark.slow
 def test_a_run_is_refused_and_the_edit_gives_the_local_date(rig):
     topic, edit = rig.topic(), re.escape('to_date() to "at" in UTC') + '.*F.from_utc_timestamp."at", "Europe/Berlin"'
     rig.send(topic, b'{"at": "%s"}' % NIGHT.encode())

@@ -74,6 +74,7 @@ def rows(found, sink) -> list[tuple]:
     return [(r["_partition"], r["_offset"], of) for r, of in zip(found.sinks[sink], own, strict=True)]
 
 
+@pytest.mark.slow
 @pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("transform", [None, over_tables, over_frames, IN_SQL])
 def test_it_shows_what_a_slice_of_the_same_records_writes(rig, transform):
@@ -192,6 +193,7 @@ def slow(*values):
     return pytest.param(*values, marks=pytest.mark.all)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("transform", "message"),
     [

@@ -26,7 +26,7 @@ def slow(df):
     return {SINK: df.mapInArrow(pause, df.schema)}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_slow_job_logs_its_spark_tasks(rig, spark_connect, monkeypatch):
     monkeypatch.setattr(progress, "INTERVAL_SECONDS", 0.1)
     topic = rig.topic()

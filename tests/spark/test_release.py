@@ -105,6 +105,7 @@ def topic(rig):
     return topic
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("reader", ["columnar", pytest.param("spark", marks=pytest.mark.all)])
 @pytest.mark.parametrize("transform", [over_tables, pytest.param(over_frames, marks=pytest.mark.all)])

@@ -87,6 +87,7 @@ def start_replays(rig, spec):
     return {claim: take_try(rig.ledger, spec, claim, 0) for claim in claims}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "transform", [over_tables, *(pytest.param(each, marks=pytest.mark.all) for each in (STATEMENTS, over_frames))]
 )

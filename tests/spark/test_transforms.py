@@ -25,6 +25,7 @@ def as_declared(df):
     return {SINK: df.join(F.broadcast(numbered_rows), F.col("a") == F.col("row"))}
 
 
+@pytest.mark.slow
 def test_every_type_arrives_exactly_and_its_checksum_is_the_vector(rig):
     topic = rig.topic()
     rig.send(topic, *numbered(range(len(ROWS))))

@@ -76,6 +76,7 @@ def parse(package: str, path: Path) -> subprocess.CompletedProcess:
     return subprocess.run([sys.executable, "-c", code], env=env, capture_output=True, text=True, timeout=60)
 
 
+@pytest.mark.slow
 def test_each_spec_is_a_dag_and_no_client_library_is_imported(tmp_path):
     done = parse("pipelines", tmp_path)
     assert done.returncode == 0, done.stderr
@@ -397,8 +398,7 @@ print(*sorted(name for name in sys.modules if name in ("kafka", "pyspark", "psyc
 """
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("wanted", "dags", "specs"),
     [

@@ -71,7 +71,7 @@ def test_without_secrets_it_says_what_to_set(monkeypatch):
         process_slice.secrets()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_driver_ends_when_the_process_that_started_it_is_killed():
     """The one in the middle stands for the JVM."""
     driver = "from ratchet.spark.process_slice import *; end_with_parent(0.01); "

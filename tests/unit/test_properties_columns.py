@@ -77,6 +77,7 @@ def test_the_case_of_a_type_means_nothing_and_that_of_a_name_is_kept(kind):
     assert parse_columns(f"orderId {kind}")[0].source == FieldPath(("orderId",))
 
 
+@pytest.mark.slow
 @settings(max_examples=400)
 @given(st.text(max_size=40) | st.lists(pieces, max_size=10).map(" ".join) | st.lists(pieces, max_size=10).map("".join))
 @example("a decimal(\u0661\u0660,2)")

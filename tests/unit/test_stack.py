@@ -148,7 +148,7 @@ def test_a_server_that_is_not_ready_in_time_shows_the_end_of_its_log(tmp_path, s
         supervisor.start([server(tmp_path, "echo still thinking; exec sleep 60", seconds_to_start=1)])
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_working_server_outlasts_its_timeout(tmp_path, lines, monkeypatch):
     monkeypatch.setattr("ratchet.dev.stack.supervisor.REPORT_EVERY", 0.3)
     # As in a JVM, the main thread sleeps while another one works.
@@ -188,7 +188,7 @@ def test_a_server_that_cannot_be_executed_is_said(tmp_path, supervisor):
         supervisor.start([broken])
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_server_that_keeps_ending_is_restarted_with_growing_pauses(tmp_path, supervisor, lines, monkeypatch):
     monkeypatch.setattr("ratchet.dev.stack.supervisor.PAUSES", (0.1, 0.2, 0.4))
     supervisor.start([server(tmp_path, f"echo up; test -e {tmp_path}/bad || exec sleep 60; exit 7")])
@@ -210,7 +210,7 @@ def test_a_server_that_keeps_ending_is_restarted_with_growing_pauses(tmp_path, s
     until("the script is started again", lambda: lines[-1] == f"script was restarted (process {pid})")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_what_a_killed_server_has_left_ends_before_it_is_restarted(tmp_path, supervisor, lines):
     supervisor.start([server(tmp_path, f"sleep 60 & echo $! > {tmp_path}/child; echo up; wait")])
     child = psutil.Process(int((tmp_path / "child").read_text()))

@@ -13,7 +13,7 @@ from ratchet.ledger.states import State
 from ..staging import appended, committed, state
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_prune_and_show_pruned_history(ledger, log, ratchet):
     committed(ledger, log, "a")
     assert ratchet("prune", "line")[0] == 2

@@ -82,7 +82,7 @@ def commit_one(ledger, spec, run: str) -> None:
     settle(ledger, spec, Run("dag", run), succeeded=True)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_drop_leaves_only_an_audit_record(whole, log):
     ledger = whole
     migrate(ledger.url, [SPEC, OTHER])
@@ -259,7 +259,7 @@ def test_history_is_deleted_only_with_its_pipeline(ledger, log):
             conn.execute(delete(events))
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_drop_names_the_lock_holder(ledger, log, monkeypatch):
     committed(ledger, log, "a")
     monkeypatch.setattr("ratchet.operate.locks.TRIES", 2)

@@ -91,7 +91,7 @@ def test_erase_deletes_only_the_rows_of_the_key(line, sink, place, column):
     assert set(more.rows) <= {6} and faults(line) == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("private", [False, True])
 def test_rows_with_older_columns_are_erased(line, private):
     """One column has come, and another has gone, since the first of them."""

@@ -75,7 +75,7 @@ def forget(line: Grown, until: int) -> None:
     line.deltas["every"] = {txid: rows for txid, rows in line.deltas["every"].items() if txid > until}
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("records", [1, 15, 1_000_000])
 def test_old_rows_expire_by_whole_transactions(line, monkeypatch, records):
     monkeypatch.setattr(compact, "STEP_RECORDS", records)

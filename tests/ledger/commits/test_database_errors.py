@@ -46,7 +46,7 @@ def refused(ledger: Ledger, log, run: str, **how) -> str:
     return str(raised.value)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("sqlstate", [LIMIT, "57014", "40P01"])
 def test_repeated_rejection_halts_the_pipeline(ledger, log, sqlstate):
     refuse(ledger, sqlstate)
@@ -67,6 +67,7 @@ def test_repeated_rejection_halts_the_pipeline(ledger, log, sqlstate):
     is_whole(ledger, again)
 
 
+@pytest.mark.slow
 def test_transient_server_error_does_not_halt(ledger, log):
     refuse(ledger, DISK_FULL)
     for run in "abcd":

@@ -13,7 +13,7 @@ from ratchet.operate.snapshot.timeline import timeline
 from ..releasing import released, second, three
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("setting", "value"),
     [

@@ -163,6 +163,7 @@ def test_listener_uses_the_configured_address(ledger, ledger_url, log, role, mon
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("direct", "why"),
     [

@@ -151,6 +151,7 @@ def test_manual_abort_is_not_a_transform_error(ledger, log):
     assert [(seen.code, seen.reason) for _, seen in CALLED] == [("RAT-405", "the code is wrong")]
 
 
+@pytest.mark.slow
 def test_new_halt_notifies_and_lifted_halt_does_not(ledger, log):
     spec = spec_of("paged")
     halt(ledger, log)

@@ -78,6 +78,7 @@ def test_void_advances_the_head_only_to_the_pause(ledger, log, two):
     assert (head(ledger), state(ledger, 3)) == (2, "PREPARED")
 
 
+@pytest.mark.slow
 def test_work_is_adopted_only_up_to_the_pause(ledger, log):
     log.stable = {0: 500, 1: 500}
     for run in "abc":

@@ -41,7 +41,7 @@ from ..staging import (
 from ..waiting import at, awaited, looked_at
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("spec", [SPEC, PLAIN, BY_RECORDS], ids=["three sinks", "two sinks", "records start runs"])
 def test_pause_finishes_open_work_and_begins_none(ledger, log, spec):
     log.stable = {0: 200, 1: 50}
@@ -70,6 +70,7 @@ def test_pause_finishes_open_work_and_begins_none(ledger, log, spec):
     assert appended(ledger) == planned(*begun, third)
 
 
+@pytest.mark.slow
 def test_run_during_a_pause_is_due_on_resume(ledger, log):
     log.stable = {0: 10, 1: 10}
     committed(ledger, log, "a")

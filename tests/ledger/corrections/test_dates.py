@@ -13,6 +13,7 @@ from tests.ledger.corrections.shop import ANN, BOB, COLUMNS, SINKS, day, declare
 THREE_DAYS = [order(1, ANN, 1), order(1, ANN, 2), order(1, ANN, 3), order(2, BOB, 2), order(3, BOB, 3)]
 
 
+@pytest.mark.slow
 def test_other_days_keep_their_results(shop):
     box = shop(THREE_DAYS)
     box.correct(2)
@@ -32,6 +33,7 @@ def test_row_that_lost_keeps_its_own_result(shop):
     assert [row["offset"] for row in box.query("select * from ratchet.dead_letters")] == [2]
 
 
+@pytest.mark.slow
 def test_correcting_every_date_makes_a_transaction_current(shop):
     box = shop(THREE_DAYS)
     box.deploy(declare(transform="convert_again"))
@@ -44,6 +46,7 @@ def test_correcting_every_date_makes_a_transaction_current(shop):
     assert box.is_stale()
 
 
+@pytest.mark.slow
 def test_time_that_a_wrong_format_moved_is_undone_by_its_old_date(shop):
     box = shop([order(1, ANN, 1, shipped=day(5).isoformat()), order(2, BOB, 2, shipped=day(6).isoformat())])
     box.deploy(declare(columns=f"{COLUMNS} from shipped"))
@@ -58,6 +61,7 @@ def test_time_that_a_wrong_format_moved_is_undone_by_its_old_date(shop):
     ]
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(("event_time", "amounts"), [("at", [20, 20, 10]), (None, [10, 20, 20])])
 def test_kafka_timestamp_is_the_default(shop, event_time, amounts):
     records = [order(1, ANN, 2, published=3), order(2, ANN, None, published=2), order(3, ANN, 1, published=2)]
@@ -73,6 +77,7 @@ def test_only_selected_dead_letters_are_processed(shop):
     assert box.query('select "offset" from ratchet.dead_letters') == [{"offset": 0}] and box.totals() == {ANN: 20}
 
 
+@pytest.mark.slow
 def test_changed_columns_apply_only_to_selected_rows(shop):
     old = [Append("orders", columns=f"id int, {COLUMNS}, iban string"), *SINKS[1:]]
     records = [order(1, ANN, on, iban=f"DE{on}", fee=on) for on in (1, 2, 3)]
@@ -105,6 +110,7 @@ def test_changed_columns_apply_only_to_selected_rows(shop):
     ]
 
 
+@pytest.mark.slow
 def test_untouched_chunk_follows_a_rename(shop):
     box = shop(THREE_DAYS, declare([SINKS[3]]))
     box.correct(2)
@@ -126,6 +132,7 @@ def test_loss_is_checked_in_the_selected_records(shop):
     assert box.amounts() == [20, 10]
 
 
+@pytest.mark.slow
 def test_condition_sees_new_rows_and_counting_gates_see_all(shop):
     gates = [Condition("new", "(select count(*) = 1 from latest) and (select count(*) = 1 from orders)")]
     box = shop([order(1, ANN, 1), order(2, ANN, 2), order(3, ANN, 3, "x")])
@@ -145,6 +152,7 @@ def test_queued_periods_merge(shop):
     assert box.query("select max(revision) from ratchet.transactions") == [{"max": 1}]
 
 
+@pytest.mark.slow
 def test_without_chunks_the_whole_replay_is_named(shop):
     box = shop(THREE_DAYS, declare(keep_records=None, keep_deltas=timedelta(0)))
     assert box.query("select * from ratchet.row_chunks") == []

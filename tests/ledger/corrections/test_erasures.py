@@ -32,6 +32,7 @@ def test_preview_needs_no_spark(shop):
     assert changes == {"orders": (0, 2, 0), "latest": (0, 0, 1), "firsts": (0, 0, 1), "totals": (0, 1, 0)}
 
 
+@pytest.mark.slow
 def test_erasure_goes_before_a_queued_replay_that_fails(shop):
     box = shop(ORDERS)
     box.ask(3)
@@ -45,6 +46,7 @@ def test_erasure_goes_before_a_queued_replay_that_fails(shop):
     assert box.amounts() == [1, 4, 10]
 
 
+@pytest.mark.slow
 def test_without_chunks_nothing_is_erased_until_a_replay(shop):
     box = shop(ORDERS, declare(keep_records=None, keep_deltas=timedelta(0)))
     box.deploy(declare())
@@ -79,6 +81,7 @@ def test_chunks_of_a_removed_sink_go_at_once(shop):
     assert box.query("select * from ratchet.row_chunks") == []
 
 
+@pytest.mark.slow
 def test_erasure_is_not_credited_to_the_deployed_code(shop):
     box = shop([order(1, ANN, 1), order(2, BOB, 2)])
     loaded = box.spec.code_hash

@@ -32,7 +32,7 @@ def cancel_odd(records: pa.Table):
     return {"latest": rows, "greatest": rows}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @settings(max_examples=8, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 @given(
     st.lists(st.lists(st.tuples(st.integers(1, 2), st.integers(1, 6)), min_size=2, max_size=4), min_size=2, max_size=3)
@@ -64,6 +64,7 @@ def test_verdicts_follow_from_the_records(postgres, transactions):
                     assert each.offset == winner or each.explanation.winner.offset == winner
 
 
+@pytest.mark.slow
 def test_duplicate_is_not_shown_as_a_row(shop):
     box = shop([order(1, ANN, 1, 5), order(1, ANN, 1, 19998), order(2, ANN, 1, "many")], declare(ALL_SINKS))
     assert box.amounts("firsts") == [5] and box.query("select amount_sum from kept") == [{"amount_sum": 5}]
@@ -130,6 +131,7 @@ def test_compacted_losers_are_unknown(shop):
     assert "compacted" in origins(box.ledger, box.spec, "firsts", {"id": "1"}).notes[0]
 
 
+@pytest.mark.slow
 def test_printed_values_are_accepted(shop):
     box = shop([order(30_000, "Lee, Ann", 1), order(2, None, 2)], declare(timezone="Europe/Berlin"))
 

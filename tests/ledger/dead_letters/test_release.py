@@ -143,7 +143,7 @@ def test_duplicate_release_runs_once(line):
     assert begin(line.ledger, SPEC, line.run, line.log.offsets, always_active).reason is Skip.COMMITTED_BEFORE
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I7")
 def test_releases_and_replays_follow_each_other(line):
     revised = partial(good, "revised")

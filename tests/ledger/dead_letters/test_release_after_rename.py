@@ -47,6 +47,7 @@ def runs(line: Line, spec, make) -> int:
         done += 1
 
 
+@pytest.mark.all
 def test_release_after_a_rename_matches_a_replay(line):
     line.log.stable = {0: 10, 1: 10}
     assert runs(line, OLD, given_up(OLD)) == 1

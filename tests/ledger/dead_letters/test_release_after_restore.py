@@ -46,6 +46,7 @@ def backup(rich_ledger):
             conn.execute(sql.SQL("drop database {} with (force)").format(sql.Identifier(name)))
 
 
+@pytest.mark.all
 def test_job_from_before_a_restore_is_fenced(rich_ledger, log, backup):
     line = three(rich_ledger, log)
     line.ask(1, 2)

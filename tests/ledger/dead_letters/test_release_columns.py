@@ -90,7 +90,7 @@ def loaded(postgres):
         yield start
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("existing", [False, True])
 def test_release_after_each_of_two_changes(loaded, existing):
     box = loaded(spec(0, existing=existing), OWN * existing)
@@ -108,7 +108,7 @@ def test_release_after_each_of_two_changes(loaded, existing):
     assert rows(box, "sales") == ROWS[2:] and faults(box) == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("how", [How.ON, How.ANEW])
 def test_destination_receives_released_rows(loaded, how):
     box = loaded(spec(0, to=COPY))

@@ -109,7 +109,7 @@ def test_user_table_rows_name_their_topic(line):
     line.is_whole()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_replay_preview_includes_releases(line):
     replay.ask(line.ledger, SPEC, 2, 2, "all of it", "amy")
     line.spec = OTHER

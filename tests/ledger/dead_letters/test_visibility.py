@@ -13,6 +13,7 @@ SPEC = Pipeline(
 )
 
 
+@pytest.mark.slow
 def test_prepared_dead_letters_are_invisible(ledger_url, monkeypatch):
     def crash(*_):
         raise ConnectionError

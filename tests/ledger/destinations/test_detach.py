@@ -284,6 +284,7 @@ def test_missing_commit_is_reported_immediately(ledger, log, elsewhere):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("how", How)
 def test_detach_during_an_attach_wins(ledger, log, elsewhere, how):
     sent(ledger, elsewhere, log, "a")

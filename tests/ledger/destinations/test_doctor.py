@@ -32,6 +32,7 @@ def one(ledger, opens, spec=SENT) -> tuple[Severity, str | None, str]:
     return finding.severity, finding.error, finding.what
 
 
+@pytest.mark.slow
 def test_healthy_before_and_after_first_delivery(ledger, log, elsewhere):
     assert one(ledger, elsewhere.opens) == (
         Severity.OK,
@@ -74,6 +75,7 @@ def test_lag_outage_and_moved_marker_are_distinct(ledger, log, elsewhere):
     assert (severity, error) == (Severity.FAULT, "RAT-603") and "its commit marker is missing" in what
 
 
+@pytest.mark.slow
 def test_unrecorded_delivery_becomes_a_fault(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     sent(ledger, elsewhere, log, "b")

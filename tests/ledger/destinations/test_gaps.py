@@ -63,6 +63,7 @@ def test_verify_compares_rows_before_a_gap(warehouse, elsewhere):
     assert box.gaps()[-1] == ("unknown", [1, 2], True) and not box.comparison().faults
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("kind", ["totals", "upsert"])
 def test_replay_corrects_a_copy_after_a_restore(warehouse, databases, kind):
     box = warehouse(pipeline(kind))
@@ -88,6 +89,7 @@ def test_replay_sends_a_missed_deletion(warehouse, kind):
     assert (box.copied(), box.gaps()) == ([(1, 10), (3, 10)], [])
 
 
+@pytest.mark.all
 def test_skip_lasts_until_the_row_is_sent(warehouse):
     box = warehouse(pipeline("append"))
     box.detach(COPY)

@@ -27,6 +27,7 @@ pytestmark = pytest.mark.slow
 BRIEF = timedelta(microseconds=1)
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("kind", ["append", "upsert", "totals"])
 def test_initial_load_copies_once(warehouse, kind):
@@ -48,6 +49,7 @@ def test_initial_load_copies_once(warehouse, kind):
     assert box.clean(), "retention continues"
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("moment", "then", "ids", "gaps"),
     [

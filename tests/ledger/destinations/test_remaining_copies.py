@@ -41,6 +41,7 @@ def test_the_printed_commands_clear_a_table(ledger, log, elsewhere, ratchet, det
     assert elsewhere.rows() == appended(ledger) and len(elsewhere.rows()) == 18
 
 
+@pytest.mark.slow
 def test_verify_follows_the_delivery_of_an_erasure(ledger, log, elsewhere, ratchet):  # noqa: F811
     sent(ledger, elsewhere, log, "a")
     ratchet(*ERASE)

@@ -17,6 +17,7 @@ def pipeline(bare, log, home, monkeypatch) -> FilteredPipeline:
     return pipeline
 
 
+@pytest.mark.slow
 @in_delta
 def test_dry_run_repair_and_repetition(pipeline, home, ratchet):
     assert "no Delta Lake table has been written yet" in ratchet("repair", "line")[1]

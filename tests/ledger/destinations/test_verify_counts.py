@@ -22,6 +22,7 @@ from .trees import FilesOf
 ALL = f"{ADDRESS}: rows of transactions 1 to 2"
 
 
+@pytest.mark.slow
 def test_extra_and_missing_rows_are_reported(ledger, log, elsewhere):
     for run in ("a", "b"):
         sent(ledger, elsewhere, log, run)
@@ -42,6 +43,7 @@ def test_extra_and_missing_rows_are_reported(ledger, log, elsewhere):
     assert counted(ledger, SENT, elsewhere.opens, since=2) == {left_out: (20, faults[1:])}
 
 
+@pytest.mark.slow
 def test_replay_replaces_the_expected_count(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     revise(ledger, elsewhere, log, "a", 1, drop=2)
@@ -130,6 +132,7 @@ def kept(request, bare, log, tmp_path) -> LakeOf | FilesOf | IcebergOf:
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 def test_every_file_format_is_counted(kept):
     for run in ("a", "b"):
         kept.run(run)

@@ -13,7 +13,7 @@ from .direct import DirectPipeline, first
 pytestmark = pytest.mark.parametrize("home", ["delta"], indirect=True)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("lost", ["release", pytest.param("replay", marks=pytest.mark.all)])
 def test_rows_before_a_lost_revision_are_verified(pipeline: DirectPipeline, lost):
     pipeline.log.stable = {0: 10, 1: 10}

@@ -95,7 +95,7 @@ def without_own(made: Made) -> Made:
     return {name: rows for name, rows in made.items() if name != "own"}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(n, marks=pytest.mark.all) for n in range(2, 5))])
 @pytest.mark.invariant("I1", "I2", "I3")
 def test_rows_match_after_random_operations(bare, elsewhere, log, where, tmp_path, monkeypatch, seed):

@@ -38,6 +38,7 @@ def mirror(columns):
     return spec_of(Upsert("latest", key="id int not null", columns=columns), value=Debezium(columns))
 
 
+@pytest.mark.slow
 def test_rows_of_expired_records(open_box):
     box = open_box(spec_of(ORDERS, LATEST, FIRSTS, TOTALS))
     box.commit([order(1, ALICE, 1), order(2, BOB)])
@@ -84,7 +85,7 @@ def renaming(records: pa.Table):
     return dict.fromkeys(["orders", "latest", "totals"], rows)
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize(("kind", "own", "other"), [("string", ALICE, BOB), ("int", 17, 18)])
 def test_column_that_the_transform_renames(open_box, kind, own, other):
     sinks = (
@@ -155,7 +156,8 @@ def test_replaced_format_erases_nothing(open_box):
     assert box.ids("orders") == [1] and not result.problems and "a replaced format" in locations(result)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("cancelled", [1, 2])
 def test_deleted_customer_never_returns(open_box, cancelled):
     sinks = copied(LATEST), Accumulate("derived", of="latest", key="customer string not null", sum="amount int")
@@ -206,7 +208,7 @@ def test_superseded_deletion_protects_another_row(open_box, key):
     assert box.ids("latest") == [] and not box.tables_with(ALICE) and box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_deletion_by_a_transform_protects_another_row(open_box):
     sink = Upsert("latest", key="number bigint", columns=FIELDS, order="amount")
     box = open_box(spec_of(sink, transform=f"{__name__}:cancelling"))
@@ -218,7 +220,7 @@ def test_deletion_by_a_transform_protects_another_row(open_box):
     assert box.query("table latest") == [] and box.verify() == []
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("options", [{"key": "id int"}, {"key": "number bigint", "order": "amount"}])
 def test_row_stays_deleted_if_its_key_was_reused(open_box, options):
     box = open_box(spec_of(Upsert("latest", columns=FIELDS, **options), transform=f"{__name__}:cancelling"))
@@ -301,7 +303,7 @@ def test_removed_route_is_searched(open_box):
     assert not box.tables_with(ALICE) and not box.pending()
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("together", [False, True])
 @pytest.mark.parametrize(("old", "is_deleted"), [("old@example.org", False), (None, False), ("old@example.org", True)])
 def test_other_versions_of_the_key(open_box, old, is_deleted, together):

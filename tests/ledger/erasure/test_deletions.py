@@ -60,6 +60,7 @@ HISTORIES = {
 }
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("kind", SINKS)
 @pytest.mark.parametrize("history", HISTORIES)
 def test_row_of_another_customer_stays_deleted(open_box, kind, history):
@@ -72,6 +73,7 @@ def test_row_of_another_customer_stays_deleted(open_box, kind, history):
     assert "1 kept deletion" in locations(result) and "will revert" not in repr(result)
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("kind", SINKS)
 def test_deletion_of_the_customers_own_row_is_erased(open_box, kind):
     box = open_box(spec_with(kind))
@@ -81,6 +83,7 @@ def test_deletion_of_the_customers_own_row_is_erased(open_box, kind):
     assert amounts(box) == [20] and not result.problems and not box.tables_with(ALICE)
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("kind", ["computed key", "changed key"])
 def test_kept_deletion_is_erased_by_position(open_box, kind):
     box = open_box(spec_with(kind))
@@ -93,6 +96,7 @@ def test_kept_deletion_is_erased_by_position(open_box, kind):
     assert not box.tables_with(ALICE) and not box.pending() and box.verify() == []
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("kind", SINKS)
 def test_random_histories(open_box, monkeypatch, kind):
     monkeypatch.setattr("ratchet.sinks.writer.BUFFER_ROWS", 1)
@@ -194,6 +198,7 @@ def logging(records: pa.Table):
     return cancelling(records) | {"orders": records}
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("columns", [FIELDS, f"{FIELDS}, note string"], ids=["same code", "other code"])
 def test_appended_row_of_a_kept_deletion_is_reported(open_box, columns):
     sinks, transform = (SINKS["computed key"], Append("orders", columns=FIELDS)), f"{__name__}:logging"
@@ -210,6 +215,7 @@ def summing(records: pa.Table):
     return cancelling(records) | {"totals": records}
 
 
+@pytest.mark.all
 def test_total_of_a_kept_deletion_is_reported(open_box):
     box = open_box(spec_of(SINKS["computed key"], TOTALS, transform=f"{__name__}:summing"))
     box.commit([order(1, BOB, 1), order(1, ALICE, 9), order(1, BOB, 10), order(2, ALICE, 20)])
@@ -222,6 +228,7 @@ def test_total_of_a_kept_deletion_is_reported(open_box):
     assert amounts(box) == [10] and not box.tables_with(ALICE) and not box.erase_records(customer=ALICE).problems
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("kind", ["source key", "computed key"])
 def test_bad_records_and_stale_statistics(open_box, kind):
     box = open_box(spec_with(kind))
@@ -240,6 +247,7 @@ def test_gates_see_one_row_of_a_key(open_box):
     assert amounts(box) == [10]
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("kind", "keep_records"), [("source key", "forever"), ("computed key", None)])
 def test_transaction_without_chunks_needs_a_replay_first(open_box, kind, keep_records):
     box = open_box(spec_with(kind))
@@ -257,6 +265,7 @@ def test_transaction_without_chunks_needs_a_replay_first(open_box, kind, keep_re
     assert amounts(box) == [] and box.verify() == []
 
 
+@pytest.mark.all
 def test_key_that_an_abandoned_replay_leaves_absent_is_reported(open_box):
     box = open_box(spec_of(LATEST, tombstones="delete"))
     box.commit([order(1, BOB, 1), order(2, BOB, 2)])

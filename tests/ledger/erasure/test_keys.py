@@ -40,6 +40,7 @@ def merge(box):
     assert any("compacted" in line for line in box.clean())
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("history", ["deltas", "merged", "pruned"])
 def test_totals_and_destinations_follow(open_box, history):
     numbers = Append("numbers", columns="id int")
@@ -153,6 +154,7 @@ def test_kept_tombstone_stays_replayable(open_box):
     assert not box.tables_with("987654321") and box.verify() == []
 
 
+@pytest.mark.all
 def test_null_key_and_subtotals(open_box, monkeypatch):
     for name in ("FANOUT", "MIN_ROWS", "MIN_HEAD"):
         monkeypatch.setattr(f"ratchet.sinks.revisions.subtotals.{name}", 2)

@@ -140,7 +140,7 @@ def test_record_with_other_customers_is_refused(open_box):
     assert box.ids("orders") == [2] and not box.tables_with(ALICE)
 
 
-@slow
+@pytest.mark.all
 def test_tombstones_go_unless_a_row_would_return(open_box):
     box = open_box(spec_of(LATEST, tombstones="delete", keep_records=None))
     box.commit([order(3, ALICE), order(5, BOB)])
@@ -155,7 +155,7 @@ def test_tombstones_go_unless_a_row_would_return(open_box):
     assert box.ids("latest") == [4] and not box.tables_with("987654321") and box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_deletion_events(open_box):
     def change(op, number, customer):
         row = {"customer": customer, "amount": 1}

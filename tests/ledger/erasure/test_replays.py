@@ -67,6 +67,7 @@ def cancel(box):
     replay.cancel_range(box.ledger, box.spec, 1, 1, *AUDIT)
 
 
+@pytest.mark.slow
 def test_rows_and_dead_letters_are_erased(box):
     before = box.dump()
     assert len(box.tables_with(ALICE)) == 3
@@ -221,7 +222,8 @@ def test_kafka_cannot_restore_the_records(box):
     assert not box.tables_with(ALICE) and not recomputed(box).faults
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("action", ["replay", "release"])
 @pytest.mark.parametrize("step", ["process_slice", "commit"])
 def test_unfinished_revision_is_fenced(box, action, step):

@@ -20,6 +20,7 @@ def order(key, customer):
     return Record({"customer": customer}, key=key)
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     "key, private, advice",
     [

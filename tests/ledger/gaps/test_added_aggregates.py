@@ -17,6 +17,7 @@ def totals(**measures):
     return Pipeline(name="shop", source=source, sinks=[Accumulate("totals", count="n", **measures)])
 
 
+@pytest.mark.all
 def test_added_sum_is_incomplete_until_it_is_replayed(postgres, monkeypatch):
     with Sandbox(totals(), postgres.ledger_url) as box:
         monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: box.spec)

@@ -62,6 +62,7 @@ def box(postgres):
         yield box
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("is_accepted", [False, True], ids=["new", "accepted"])
 @pytest.mark.parametrize(
     ("symptom", "start", "sink"),
@@ -153,6 +154,7 @@ def test_former_topic_is_not_needed_for_an_accepted_loss(box):
     assert by_queue(box) == "" and box.added() == [-2]
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("last", [None, b"{not JSON"], ids=["tombstone", "malformed"])
 def test_truncation_loses_nothing_that_is_kept(box, last):
     def keeping(sink, **options):

@@ -107,7 +107,8 @@ def by_voided(box):
     box.commit()
 
 
-@slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("revise", [by_backfill, by_clear, by_erasure, by_release, by_voided])
 def test_only_stale_fills_an_accepted_gap(history, revise):
     box = history(TOO_LARGE if revise is by_release else 1, voided=revise is by_voided)
@@ -136,7 +137,7 @@ def test_partial_fill_of_an_accepted_gap_is_reported(history):
     assert box.keys() == [2, 3] and box.gaps() == box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_accepted_partial_fill_alerts_only_after_another(history):
     box = history()
     box.finish(box.start(3, {2: None}))
@@ -198,7 +199,7 @@ def test_rows_before_an_unaccepted_gap_are_reported(history, revise):
     assert box.keys() == [2, 3] and box.gaps() == box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_erasure_reaches_rows_within_an_accepted_gap(history):
     box = history()
     box.deploy(declare(added()))
@@ -213,7 +214,8 @@ def test_erasure_reaches_rows_within_an_accepted_gap(history):
     assert box.keys() == [2] and box.gaps() == box.verify() == []
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("is_running", [False, True])
 @pytest.mark.parametrize("stale_first", [False, True])
 def test_fill_shares_a_replay_with_another_request(history, stale_first, is_running):
@@ -249,7 +251,7 @@ def test_replay_removes_the_last_row_within_an_accepted_gap(history, monkeypatch
     assert box.keys() == box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_erasure_continues_the_fill_that_it_interrupts(history):
     box = history()
     box.finish(box.start(3, {2: None, 4: 4}))

@@ -88,7 +88,7 @@ def by_queue(box):
     return box.drain()
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("sink", [EARLIEST, ORDERED], ids=["First", "ordered"])
 @pytest.mark.parametrize("start", [by_backfill, by_clear, by_queue])
 def test_fill_after_retention_needs_acceptance(box, start, sink):
@@ -104,6 +104,7 @@ def test_fill_after_retention_needs_acceptance(box, start, sink):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("sink", "deleted"), [(EARLIEST, 0), (ORDERED, 0), (LATEST, 1)])
 def test_fill_that_later_replays_can_complete_is_allowed(box, sink, deleted):
     box.deploy(declare(sink))
@@ -112,6 +113,7 @@ def test_fill_that_later_replays_can_complete_is_allowed(box, sink, deleted):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("state", ["open", "aborted", "prepared"])
 def test_replay_from_before_the_sink_is_checked_when_adopted(box, state):
     replay.ask(box._ledger, box.spec, 2, 2, *AUDIT)

@@ -46,7 +46,7 @@ def acceptance(output):
     return re.search(r"`ratchet (accept-loss [^`]*)`", output)[1].replace("…", "'no history needed'")
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("prune_first", [True, False])
 def test_gap_survives_pruning(open_shop, prune_first):
     shop = open_shop(PLAIN, keep_deltas=timedelta(0))
@@ -68,7 +68,7 @@ def test_gap_survives_pruning(open_shop, prune_first):
     assert "no gap to accept" in shop.run(command, 1)
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     "sink", [Append("added", columns=COLUMNS), LATEST, Accumulate("added", key="id bigint", count="n")]
 )
@@ -91,7 +91,7 @@ def test_gap_follows_deployments(open_shop, sink):
     assert shop.box.ids("added") == [1, 2, 3, 4, 5, 6] and not shop.box.query("select from ratchet.gaps")
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("declared", [[PLAIN], [PLAIN, TOTALS]])
 def test_recreated_table_lacks_everything(open_shop, declared):
     shop = open_shop(PLAIN, TOTALS)
@@ -117,7 +117,7 @@ def test_removed_sink_lacks_released_rows(open_shop):
     assert shop.box.ids("totals") == [2] and gaps(shop) == [] and shop.box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_voids_and_losses(open_shop):
     shop = open_shop(PLAIN, TOTALS)
     box = shop.box
@@ -138,7 +138,8 @@ def test_voids_and_losses(open_shop):
     assert gaps(shop) == [("totals", "added", [[4, 4]], True, False), lost]
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("sink", "safe"), [(LATEST, [3]), (EARLIEST, [1]), (ORDERED, [])])
 def test_fill_that_could_be_overridden_needs_acceptance(open_shop, sink, safe):
     shop = open_shop(PLAIN)
@@ -165,7 +166,7 @@ def test_first_needs_acceptance_if_kafka_deleted_earlier_records(open_shop):
     assert "added also lacks transaction 1" in shop.run(STALE, 1) and shop.queued() == []
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("is_compacted_away", [False, True])
 def test_compacted_fill_resurrects_no_key(open_shop, is_compacted_away):
     shop = open_shop(PLAIN)

@@ -28,6 +28,7 @@ def said_of(line: Line, txid: int) -> str:
     )
 
 
+@pytest.mark.slow
 def test_result_includes_released_rows(rich_ledger, log):
     line = three(rich_ledger, log)
     before = transaction(rich_ledger, line.spec.name, 2)
@@ -52,7 +53,7 @@ def test_result_includes_released_rows(rich_ledger, log):
     assert "transaction 2 is COMMITTED, visible in the sinks" in said and f"Released {had - left} of {had} dead" in said
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_replay_replaces_result_and_releases(rich_ledger, log):
     line = three(rich_ledger, log)
     line.release(second, 2, 2, "no number")

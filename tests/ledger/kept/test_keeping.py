@@ -71,6 +71,7 @@ def test_option_is_outside_the_code_hash():
     assert len({spec_of(keep_records=value).code_hash for value in (None, "forever", timedelta(1))}) == 1
 
 
+@pytest.mark.slow
 def test_replay_reads_kept_records_whatever_the_spec_says(box):
     box.commit(RECORDS)
     with box._ledger.snapshot() as conn:

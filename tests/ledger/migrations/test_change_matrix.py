@@ -136,7 +136,7 @@ def test_consecutive_changes_keep_the_data(grown):
     line.is_right()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_refused_change_names_a_remedy(grown):
     line = grown(GROWN)
     for change in CHANGES:
@@ -233,7 +233,7 @@ TAKEN_BACK = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(("name", "refused"), TAKEN_BACK)
 def test_change_is_reversible_until_rows_use_it(grown, name, refused):
     line, changed = grown(GROWN), NAMED[name].of(GROWN)
@@ -256,7 +256,7 @@ def test_change_is_reversible_until_rows_use_it(grown, name, refused):
     line.go_on(changed)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_compaction_by_old_spec_keeps_new_columns(grown):
     line = grown(GROWN)
     line.migrated(NAMED["accumulate: measure added"].of(GROWN))

@@ -25,6 +25,7 @@ def prepared_before_the_upgrade(ledger, spec):
     return begun
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("spec", "is_stale"), [(CORRECTED, True), (SPEC, False)])
 def test_votes_of_an_older_decoder_are_committed(ledger, spec, is_stale):
     first = start(ledger, spec, Log(), "first")

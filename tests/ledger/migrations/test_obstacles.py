@@ -28,6 +28,7 @@ def run(box, spec, command, monkeypatch):
     return here([*shlex.split(command)], {"RATCHET_LEDGER_URL": box.url, "COLUMNS": "1000"})
 
 
+@pytest.mark.slow
 def test_dry_run_lists_the_destination_and_the_views(postgres, tmp_path, monkeypatch):
     lake = tmp_path / "lake"
     wide = orders(lake, "decimal(21,2)")

@@ -33,6 +33,8 @@ def migrate(box, monkeypatch):
     return migrate
 
 
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("table", ["amounts", "totals"])
 def test_both_remedies_give_the_whole_sum(box, migrate, table):
     box.commit([{"amount": 10}])
@@ -47,6 +49,7 @@ def test_both_remedies_give_the_whole_sum(box, migrate, table):
     assert box.query(f"select n, amount_sum from {table}") == [{"n": 2, "amount_sum": 30}]  # noqa: S608
 
 
+@pytest.mark.slow
 def test_an_empty_sink_and_a_rename_are_accepted(box, migrate):
     assert migrate(shop(SUM)) is None
     box.commit([{"amount": 10}])
@@ -61,7 +64,7 @@ def by_shop(aggregates):
     return Pipeline(name="shop", source=Topic("t", value=Json("shop int, amount int")), sinks=[sink])
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("seed", range(3))
 def test_added_aggregates_cover_what_was_loaded_since(box, migrate, seed):
     generator, declared, transactions = random.Random(seed), [], {}

@@ -75,6 +75,7 @@ def test_a_prepared_replay_of_a_lenient_decoders_result_is_checked_again(ledger,
         assert read_transaction(conn, SPEC.name, 1, 1).state == state
 
 
+@pytest.mark.slow
 def test_a_marked_pipeline_waits_for_a_migration_with_its_spec(ledger):
     loaded, opened = (start(ledger, SPEC, Log(), run) for run in "ab")
     prepare(ledger, SPEC, loaded)

@@ -33,6 +33,7 @@ def check(box):
     assert box.verify() == []
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("kind", [keyed, pytest.param(appended, marks=pytest.mark.all)])
 def test_every_index_name_is_a_legal_sink(postgres, kind):
     first = [keyed("api"), keyed("ranked", order="v"), appended("log", indexes=["v"])]
@@ -81,6 +82,7 @@ def test_names_that_differ_only_in_the_dot(postgres):
         check(box)
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("order", [1, -1])
 def test_destinations(postgres, order):
     names, endpoints = ["api", "api_pkey", "api_key"][::order], {"other": Endpoint("")}

@@ -154,7 +154,7 @@ def line(ledger_url: str, log: Log) -> Iterator[Line]:
         yield Line(ledger, log)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_rename_keeps_values_in_every_sink(line):
     line.one(OLD), line.one(OLD)
     line.run("create view theirs as select a, count(*) as n from every group by a")
@@ -199,7 +199,7 @@ def test_rename_keeps_values_in_every_sink(line):
     assert line.faults(NEW) == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_verify_finds_damage_from_before_a_rename(line):
     line.one(OLD)
     line.run("alter table mine rename column a to x")
@@ -213,7 +213,7 @@ def test_verify_finds_damage_from_before_a_rename(line):
         line.run(f"update {table} set x = x - 1 where (_txid, _offset) = (1, 8)")  # noqa: S608
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_repeated_renames_stay_verifiable(line):
     def spec(name: str, was: str = "") -> Pipeline:
         columns = f"{name} bigint, b string"

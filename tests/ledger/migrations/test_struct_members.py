@@ -28,6 +28,7 @@ def unreachable(*_):
     raise SettingsError("no connection")
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(("kind", "keyed"), [(DeltaLake, False), (DeltaLake, True), (Files, False)])
 def test_new_member_is_refused_until_the_lake_is_detached(postgres, tmp_path, kind, keyed):
     path = tmp_path / "lake"
@@ -53,6 +54,7 @@ def test_new_member_is_refused_until_the_lake_is_detached(postgres, tmp_path, ki
     assert {row["id"]: row["items"] for row in rows} == {1: [{"sku": "a", "coupon": None}], 2: NEW["items"]}
 
 
+@pytest.mark.slow
 def test_a_new_column_needs_no_rebuild(postgres, tmp_path):
     lake = DeltaLake(str(tmp_path))
     with Sandbox(orders(BEFORE, lake), postgres.ledger_url, deliver=True) as box:

@@ -47,6 +47,7 @@ def contents(box):
     return [box.query(f"select * from {sink.name} t order by t") for sink in box.spec.sinks]  # noqa: S608
 
 
+@pytest.mark.all
 def test_replayed_sinks_equal_those_that_were_always_wide(sandbox):
     wide = pipeline(WIDE, key := "id decimal(20,0) not null")
     box, reference = sandbox(pipeline(NARROW)), sandbox(wide)
@@ -65,6 +66,7 @@ def test_replayed_sinks_equal_those_that_were_always_wide(sandbox):
     assert contents(box) == contents(reference) and box.verify() == []
 
 
+@pytest.mark.all
 def test_verify_finds_values_that_the_old_type_cannot_hold(sandbox):
     box = sandbox(pipeline(NARROW))
     damage = ["n = n + 0.01", "n = 1e30", "f = 0.1", "f = 1e300", "a[2] = 1e12", "fs[2] = 1e-300", "ds[1] = 1.501"]

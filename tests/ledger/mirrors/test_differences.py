@@ -81,6 +81,7 @@ def mirror(postgres):
         yield start
 
 
+@pytest.mark.all
 def test_healthy_mirror_has_no_differences(mirror):
     table = mirror("bigint")
     assert table.causes(*table.snapshot({1: 1, 2: 2, 3: 3}), table.event("d", 3)) == []
@@ -103,6 +104,7 @@ def test_shards_and_mysql_booleans_are_no_differences(mirror):
     assert table.causes(table.event("c", 3, True)) == []
 
 
+@pytest.mark.all
 def test_truncation_is_reported_until_the_reload_is_complete(mirror):
     table = mirror(order="v")
     tombstone = Record(None, {"id": 9}, topic="things")
@@ -167,6 +169,7 @@ def test_added_default_needs_a_snapshot(mirror, flat, name):
     assert table.values("active") == {1: True, 2: True}
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("kind", "old", "new", "before", "after", "sink"),
     [
@@ -220,6 +223,7 @@ COLUMN_CHANGES = {
 }
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("case", "repair", "options"),
     [

@@ -45,6 +45,8 @@ def sandbox(postgres):
         yield lambda spec: stack.enter_context(Sandbox(spec, postgres.ledger_url))
 
 
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("transform", "commits"),
     [
@@ -81,6 +83,7 @@ HISTORY = [
 ]
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     "transform",
     in_spark("_deleted or status = 'open'", "(_deleted or amount > 0) and status = 'open'", "open_frames", "joined"),
@@ -89,6 +92,7 @@ def test_dropped_changes_delete_their_keys(transform):
     assert amounts(run(spec_of(transform), HISTORY)["orders"]) == {3: 30}
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("transform", in_spark("selected", "selected_by_alias"))
 def test_select_without_the_flag_keeps_deletions(sandbox, transform):
     box = sandbox(spec_of(transform))

@@ -22,6 +22,7 @@ def scrape(table, specs):
     return {state: float(value) for state, value in samples.items() if float(value)}
 
 
+@pytest.mark.all
 def test_truncation_counts_until_the_reload_is_complete(mirror):
     table = mirror(order="v")
     table.box.commit(table.snapshot({1: 1, 2: 2}))

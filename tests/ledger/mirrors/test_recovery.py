@@ -138,7 +138,8 @@ class Operator:
             assert not self.faults()
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("seed", range(4))
 def test_mirror_has_the_loaded_changes(postgres, seed):
     generator = random.Random(seed)

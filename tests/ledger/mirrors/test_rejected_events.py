@@ -50,6 +50,7 @@ def test_update_with_nul_is_loaded_by_following_the_advice(table, ratchet, monke
     assert table.causes() == [] and table.values() == {1: "a\ufffd", 2: "b"} and table.box.verify() == []
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("kind", "schema", "key"),
     [
@@ -69,6 +70,7 @@ def test_later_event_of_the_same_key_ends_the_report(mirror, kind, schema, key):
     assert certainties(table, table.event("u", key, "b")) == []
 
 
+@pytest.mark.all
 def test_missing_row_may_have_been_deleted_since(table):
     assert certainties(table, table.event("c", 1, "\0")) == [True]
     assert certainties(table, table.event("c", 2, "b"), Record(b"junk", topic="things"), table.event("d", 1)) == [False]

@@ -101,6 +101,8 @@ class Source:
         return {key: row for key, row in self.rows.items() if self.passes(key)}
 
 
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("transform", "commits"),
     [
@@ -167,6 +169,7 @@ def test_replay_corrects_the_value_in_later_rows(sandbox):
     assert box.verify() == []
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
 def test_added_column_is_filled_in_any_order(sandbox, order):
     box = sandbox(spec_of(columns="status string, amount bigint"))
@@ -178,6 +181,7 @@ def test_added_column_is_filled_in_any_order(sandbox, order):
     assert bodies(box.query("table orders")) == {1: "big"} and box.verify() == []
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     ("kind", "sent", "placeholder", "stored"),
     [
@@ -267,6 +271,7 @@ def test_new_key_does_not_inherit_from_a_deleted_row(sandbox):
         run(box.spec, [change("c", 1, body="big"), *records])
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("split", [1, 2])
 def test_replay_that_leaves_a_value_unknown_is_refused(sandbox, split):
     box, records = sandbox(spec_of()), [change("c", 1, "paid", body="big"), change("u", 1)]
@@ -354,6 +359,7 @@ def test_decimal_without_a_schema_needs_its_encoding(sandbox, sent, options, exp
     assert prices(decimals="precise").code_hash == prices().code_hash
 
 
+@pytest.mark.slow
 def test_replay_does_not_restore_truncated_rows(sandbox):
     box = sandbox(spec_of("open_orders"))
     box.commit([change("c", 1, "paid", body="big")])

@@ -102,7 +102,8 @@ def test_old_partitions_are_drained_first(moving, topic):
     assert set(faults) == {"transaction 5 belongs to source generation 2, which starts with transaction 6"}
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.invariant("I3")
 @pytest.mark.parametrize("state", ["half done", "prepared, and a later time was given", "halted"])
 def test_later_records_go_to_the_next_generation(moving, topic, state):
@@ -221,6 +222,7 @@ def test_pruned_generations_are_not_read_again(moving, topic):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.invariant("I3")
 def test_last_record_wins_after_many_repartitions(moving, topic, seed):

@@ -52,6 +52,7 @@ def sandbox(postgres):
         yield lambda spec: stack.enter_context(Sandbox(spec, postgres.ledger_url))
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("keep", [None, "forever"])
 def test_earlier_records_never_reach_the_new_sink(sandbox, keep):
     box = sandbox(shop(keep_records=keep))
@@ -75,6 +76,7 @@ def test_earlier_records_never_reach_the_new_sink(sandbox, keep):
     assert box.query("table ratchet.dead_letters") == box.verify() == []
 
 
+@pytest.mark.all
 def test_offsets_within_a_transaction_and_a_second_reload(sandbox):
     history = Append("history", columns="id string")
     box = sandbox(shop("prices", "earliest", history))
@@ -102,6 +104,7 @@ def test_uncommitted_records_are_loaded(sandbox):
     assert ids(box, "v2") == "a"
 
 
+@pytest.mark.all
 def test_commits_of_the_old_spec_are_a_gap(sandbox):
     box = sandbox(shop())
     box.commit([price("a")])
@@ -115,6 +118,7 @@ def test_commits_of_the_old_spec_are_a_gap(sandbox):
     assert (ids(box, "prices"), ids(box, "v2")) == ("ab", "b")
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(("first", "second"), [("unread", "unread"), ({0: 0}, "unread"), ("unread", {0: 2})])
 def test_postponed_reload_gets_a_new_start(sandbox, first, second):
     box = sandbox(shop())
@@ -178,6 +182,7 @@ def test_source_becomes_a_route(sandbox):
     assert ids(box, "v2") == "b" and box.verify() == []
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("begin", "last", "keys"), [("unread", 2, "d"), ({0: 1}, 1, "bcd")])
 def test_route_becomes_a_source_again(sandbox, begin, last, keys):
     def version(sink, begin=None, columns="id string, n boolean"):
@@ -203,6 +208,7 @@ def test_route_becomes_a_source_again(sandbox, begin, last, keys):
     assert ids(box, "v2") == keys and box.verify() == []
 
 
+@pytest.mark.all
 def test_max_change_allows_for_skipped_records(sandbox):
     box = sandbox(shop())
     for keys in ("a", "bcd"):
@@ -216,6 +222,7 @@ def test_max_change_allows_for_skipped_records(sandbox):
         box.commit([price("h", True)])
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(("remaining", "expected"), [(0, "yz"), (2, "bcdxyz")], ids=["recreated", "truncated"])
 def test_repeated_offsets(sandbox, remaining, expected):
     box = sandbox(shop(keep_records="forever"))

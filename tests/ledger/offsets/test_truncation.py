@@ -54,7 +54,7 @@ def test_accepted_loss_skips_a_pending_generation(moving, topic):
     assert [fault for check in verify(moving, SPEC) for fault in check.faults] == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_later_loss_belongs_to_the_next_generation(moving, topic):
     topic.produce(*KEYS)
     one(moving, topic, "a")
@@ -134,6 +134,7 @@ def test_truncation_of_planned_range_is_reported(moving):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("more", [0, 1, 9], ids="{} records since".format)
 def test_truncation_below_the_next_generation(moving, more):

@@ -30,6 +30,7 @@ def local(zone, every, **options):
     return pipeline(timezone=zone, close=Periods("at", every=every, lateness=HOUR, **options))
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("every", BERLIN)
 def test_berlin_periods_close_at_local_midnight(postgres, every):
     with Shop(local("Europe/Berlin", every), postgres.ledger_url) as shop:

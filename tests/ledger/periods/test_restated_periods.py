@@ -41,6 +41,7 @@ def load(postgres):
         yield load
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("event_time", [None, "sent"])
 def test_causes(load, event_time):
     source = Topic("sales", value=Json(f"{COLUMNS}, sent timestamp from _timestamp"))
@@ -60,6 +61,7 @@ def test_causes(load, event_time):
     assert restated(shop) == list(range(2, 13))
 
 
+@pytest.mark.all
 def test_first_restates_only_the_duplicates_that_gain_or_lose_a_key(load):
     shop = load(sinks=[First("sales", key="id int", columns="at timestamp")])
     shop.replay(1)
@@ -110,6 +112,7 @@ def test_unknown_times_restate_all_periods(load, monkeypatch):
     assert restated(shop) == list(range(3, 13))
 
 
+@pytest.mark.all
 def test_extreme_times_leave_only_the_range(load):
     shop = load()
     for time, start in (("1970-01-01T00:00:00+00:00",) * 2, ("0001-01-01T00:00:00Z", None)):

@@ -32,6 +32,7 @@ def ask_late(shop):
     return release.ask(shop._ledger, shop.spec, None, None, "", *AUDIT, late=True)
 
 
+@pytest.mark.slow
 def test_only_a_late_release_admits_late_records_and_a_replay_keeps_them(shop):
     shop.commit([sale(3, 9.99), {"id": "broken"}, sale(4, 10)])
     shop.release(2)

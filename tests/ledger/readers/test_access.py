@@ -40,6 +40,7 @@ def test_row_security_on_keyed_sinks(shop, roles):
     assert shop.verify() == []
 
 
+@pytest.mark.all
 def test_logical_replication_of_an_append(scratch, monkeypatch):
     def alter(server):
         server.command += ["-c", "wal_level=logical"]

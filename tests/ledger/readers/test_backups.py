@@ -43,7 +43,8 @@ def restored(shop, file):
             assert shop.verify() == []
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     "command", [DOCUMENTED, 'pg_dump -Fc -f ratchet.dump "$OWNER_URL"'], ids=["documented", "plain"]
 )

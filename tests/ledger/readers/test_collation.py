@@ -60,6 +60,7 @@ def test_table_keeps_its_first_collation(open_box, first, then):
         assert set(row.values()) == {first == "database"}
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("bulk_rows", [1, 1000])
 def test_results_are_the_same(open_box, monkeypatch, bulk_rows):
     monkeypatch.setattr(bulk_merge, "MIN_ROWS", bulk_rows)

@@ -16,6 +16,7 @@ from .shop import SINKS, order
 slow = pytest.mark.slow
 
 
+@pytest.mark.slow
 def test_every_event(shop):
     reader = CursorReader()
     with shop.connect_reader() as conn:
@@ -25,7 +26,7 @@ def test_every_event(shop):
             assert {reader.refresh(conn, sink).condition for sink in SINKS} == {"false"}
 
 
-@slow
+@pytest.mark.all
 def test_commits_during_a_read(shop):
     reader = CursorReader()
     shop.commit([order(0, "ann", 1)])
@@ -69,7 +70,7 @@ def test_unusable_arguments(shop):
             reader.refresh(conn, "ratchet.heads")
 
 
-@slow
+@pytest.mark.all
 def test_recipe_in_the_guide(shop, roles):
     def psql(script):
         command = [binary("psql"), "-v", "ON_ERROR_STOP=1", roles.url(roles.reader)]

@@ -128,7 +128,7 @@ def test_compaction_leaves_single_rows(sandbox, null_keys):
     assert box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_unchanged_migration_waits_for_nobody(shop, roles):
     shop.commit([order(1, "ann", 1)])
     with psycopg.connect(shop.url) as busy:

@@ -116,6 +116,7 @@ def test_shared_transaction_is_replayed_once(loaded):
     assert box.complete(box.backfill(3, clear=1))[0] and box.replayed() == [1, 1]
 
 
+@pytest.mark.slow
 def test_waiting_run_adopts_a_failed_runs_replay(loaded):
     box, created = loaded([1, 2]), datetime.now(UTC)
     first, second = box.backfill(1, created, of=(1, 2)), box.backfill(2, created, of=(1, 2))
@@ -127,8 +128,9 @@ def test_waiting_run_adopts_a_failed_runs_replay(loaded):
     assert box.complete(second)[0] and box.values() == [1, 2]
 
 
-@pytest.mark.parametrize("cause", ["was cancelled", "erased", "is detached", "is paused", "with code version"])
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
+@pytest.mark.parametrize("cause", ["was cancelled", "erased", "is detached", "is paused", "with code version"])
 def test_incomplete_backfill_fails(loaded, tmp_path, cause):
     to = [Files(str(tmp_path / "files"))] if cause == "is detached" else []
     box = loaded([1], to=to)
@@ -178,14 +180,15 @@ def test_unknown_time_range_fails(loaded):
     assert not succeeded and "transaction 1, which may be from this period" in summary and box.values() == [-1, 2]
 
 
+@pytest.mark.slow
 def test_future_timestamp_does_not_widen_periods(loaded):
     box = loaded([1, 40_000])
     with pytest.raises(NotRevisable, match="no committed transaction"):
         box.runner("dates").plan_period(Period(day(30_000), day(30_001)), None, load=False)
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("count", [4, pytest.param(100, marks=pytest.mark.all)])
-@pytest.mark.slow
 def test_cleared_runs_need_no_other_run(loaded, count):
     box = loaded(*([n + 1] for n in range(count)))
     runners = [box.runner(row["run_id"], 1) for row in box.query("select run_id from ratchet.runs order by txid")]
@@ -224,8 +227,9 @@ def test_two_large_replays_run_at_once(loaded, monkeypatch, large, started):
     assert box.values() == [1, 1, 1, -2, 1, -3] and box.verify() == []
 
 
-@pytest.mark.parametrize("holder", ["another replay", "the same replay", "compaction", "a replay with delivery"])
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
+@pytest.mark.parametrize("holder", ["another replay", "the same replay", "compaction", "a replay with delivery"])
 def test_append_replays_commit_concurrently(loaded, tmp_path, holder):
     box = loaded([1], [2], to=[Files(str(tmp_path / "files"))] if "delivery" in holder else [])
     box.process(begun := box.backfill(1).begin())

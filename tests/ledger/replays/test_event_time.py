@@ -62,6 +62,7 @@ def load(postgres):
         yield load
 
 
+@pytest.mark.slow
 def test_backfill_of_history_published_later(load):
     strays = [Record("broken", timestamp=PUBLISHED), sale(7, at="0001-01-01T00:00Z"), sale(8, at="9999-12-31T23:59Z")]
     box = load(declare(), [sale(1), *strays], [sale(5)], [sale(6), sale(9, at=None)])
@@ -91,7 +92,7 @@ def test_status_of_a_partly_corrected_transaction(load):
     assert wholly.startswith("transaction 2, 2025-03-09")
 
 
-@slow
+@pytest.mark.all
 def test_routes_with_every_type(load):
     seconds = int(datetime(2025, 3, 30, 21, 59, 59, tzinfo=UTC).timestamp())
     values = {f"at timestamp({u})": seconds * 1000**n for n, u in enumerate(["seconds", "millis", "micros", "nanos"])}
@@ -110,7 +111,8 @@ def test_routes_with_every_type(load):
         scan(box)
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("mistake", "own_date"),
     [({"at": "at timestamp from shipped"}, 5), ({"event_time": "shipped"}, 2), ({"event_time": None}, 2)],
@@ -186,7 +188,7 @@ def test_dates_default_to_the_column_of_the_periods(load):
     assert overlap(box, PUBLISHED.date().isoformat()) == Overlap(())
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("sink", [Append("sales", columns="v bigint"), First("sales", key="v bigint not null")])
 def test_restatement_is_bounded(load, sink):
     def spec(at="at timestamp not null", **options):
@@ -217,7 +219,8 @@ def with_format(value, **options):
     return declare(**options).model_copy(update={"source": Topic("t", value=value)})
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("is_scanned", [False, True])
 @pytest.mark.parametrize("wrong", [Json("v int, at timestamp"), Csv("v int, at timestamp")])
 def test_a_fixed_format_dates_its_dead_letters(load, wrong, is_scanned):

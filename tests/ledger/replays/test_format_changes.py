@@ -41,7 +41,7 @@ def dead_letters(box):
     return len(box.query("table ratchet.dead_letters"))
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("before", "after", "value", "name"),
     [
@@ -143,7 +143,7 @@ def test_dropping_an_earlier_name_is_not_a_correction(loaded):
     refusal(box, "from cost or price.*--accept-loss")
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("declare", "encode", "row", "action"),
     [

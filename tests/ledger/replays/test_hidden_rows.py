@@ -47,7 +47,7 @@ def check_readers(box, expected):
         assert all_rows(conn, box.spec.sinks[0], 2).count() == len(expected)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("background_rows", [1, 3])
 def test_only_voted_rows_appear_at_the_commit(box, monkeypatch, background_rows):
     monkeypatch.setattr(hidden, "_BACKGROUND_ROWS", background_rows)

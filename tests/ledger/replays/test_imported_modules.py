@@ -154,6 +154,7 @@ def test_data_file_of_a_sibling_package(open_shop, common):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("stored", "has_sibling"), [("null", False), ("''", False), ("left(imports_hash, 16)", True)])
 def test_upgrade_makes_only_later_edits_stale(open_shop, rates, stored, has_sibling):
     if has_sibling:

@@ -163,6 +163,7 @@ def test_every_format_is_replayed_from_kept_records(loaded, name):
     assert contents() == before and box.verify() == []
 
 
+@pytest.mark.slow
 def test_each_transaction_keeps_its_meaning_of_an_id(loaded, registry):
     box = loaded(declare(AVRO), VALUE)
     box.commit([VALUE])

@@ -40,6 +40,7 @@ def work(box, runner, start, process=None):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("options", "commits_before"),
     [
@@ -76,6 +77,7 @@ def test_small_replays_start_together(box, max_in_flight, expected):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("cancels", [True, False])
 def test_failure_spares_the_transactions_started_ahead(box, cancels):
     runner = backfill(box, max_failures=1)

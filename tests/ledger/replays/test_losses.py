@@ -97,7 +97,7 @@ FORMATS = {
 }
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("kind", "declaration"),
     [
@@ -143,6 +143,7 @@ def test_a_transform_does_not_hide_a_rename(loaded):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("kind", ["debezium", "connect"])
 def test_a_changed_scale_needs_acceptance(loaded, kind):
     declare, encode = FORMATS[kind]
@@ -218,7 +219,7 @@ LOSSES = {
 }
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("before", "after", "record", "match"), LOSSES.values(), ids=LOSSES)
 def test_a_loss_stops_the_replay(loaded, before, after, record, match):
     box = loaded(shop(before, transform=f"{__name__}:unchanged"), [record])

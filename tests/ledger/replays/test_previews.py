@@ -148,6 +148,7 @@ def baskets(postgres):
         yield load
 
 
+@pytest.mark.slow
 def test_late_record_changes_only_its_own_date(baskets):
     box = baskets()
     box.rule = double
@@ -155,7 +156,7 @@ def test_late_record_changes_only_its_own_date(baskets):
     assert f"```text\n{text}\n```" in (ROOT / "docs/guides/backfill.md").read_text()
 
 
-@slow
+@pytest.mark.all
 def test_totals_include_other_transactions(baskets):
     box = baskets()
     box.rule = double
@@ -164,7 +165,7 @@ def test_totals_include_other_transactions(baskets):
     assert "day 2017-03-11: revenue_sum 12.00 → 19.00" in box.check(4)
 
 
-@slow
+@pytest.mark.all
 def test_rule_for_one_date_changes_no_other(baskets):
     box = baskets()
     box.rule = lambda row: double(row) if row["sold_at"] == evening(11) else {}
@@ -172,7 +173,8 @@ def test_rule_for_one_date_changes_no_other(baskets):
     assert box.check(2, 4) == "lines: no rows would change\ndaily: no rows would change"
 
 
-@slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("seed", range(4))
 def test_random_changes_to_every_kind_of_sink(baskets, null_keys, seed):
     box, rng = baskets(SINKS), random.Random(seed)
@@ -191,14 +193,14 @@ def test_random_changes_to_every_kind_of_sink(baskets, null_keys, seed):
         box.check(*rng.sample([1, 2, 3, 4], rng.randint(2, 4)))
 
 
-@slow
+@pytest.mark.all
 def test_emptied_sinks(baskets):
     box = baskets(SINKS)
     box.rule = lambda _: None
     assert "all rows: revenue_sum 37.00 → null" in box.check(1, 2, 3, 4)
 
 
-@slow
+@pytest.mark.all
 def test_erasure_after_a_changed_lookup(baskets):
     box = baskets(SINKS)
     box.rule = lambda _: {"department": "a"}
@@ -220,7 +222,7 @@ def test_retired_column_counts_as_a_change(baskets):
     ]
 
 
-@slow
+@pytest.mark.all
 def test_accepted_gap_is_filled_only_by_a_stale_replay(baskets):
     box = baskets(SINKS[:1])
     box.deploy(declare(SINKS[:2]))
@@ -263,6 +265,8 @@ def test_private_pipeline_shows_only_counts(baskets):
     assert "2017" not in str(asdict(result)) and ".00" not in str(asdict(result))
 
 
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("period", [None, pytest.param(MARCH_11, marks=slow)])
 def test_transactions_compared_together_equal_single_ones(baskets, period):
     class Together:

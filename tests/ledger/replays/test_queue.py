@@ -93,9 +93,9 @@ def revised(ledger) -> dict[int, int]:
     return dict(sorted(map(tuple, done)))
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I7")
 @pytest.mark.parametrize("number", [8, pytest.param(50, marks=pytest.mark.all)])
-@pytest.mark.slow
 def test_cleared_runs_replay_one_at_a_time(ledger, log, number):
     before = many(ledger, log, number)
     log.stable = {p: until + 8 for p, until in log.stable.items()}

@@ -88,7 +88,7 @@ def recomputed(history):
     }
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.all) for seed in range(2, 7))])
 def test_random_replays_match_a_full_recomputation(sandbox, monkeypatch, seed):
     measures = {"sum": "a bigint, fee decimal(9,2)", "min": "a bigint", "max": "word string", "count": "n"}
@@ -135,6 +135,7 @@ def test_large_replay_scans_the_deltas(sandbox, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     "damage",
     [

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ratchet import MaxDeadLetters
 from ratchet.operate.actions import void
 from ratchet.operate.replays.replaced import lines_of, replaced
@@ -12,6 +14,7 @@ from ..staging import SPEC, committed, prepare, start
 OTHER = SPEC.model_copy(update={"gates": [MaxDeadLetters(0.5)]})
 
 
+@pytest.mark.slow
 def test_summary_uses_the_newest_revision(ledger, log):
     log.stable = {0: 500, 1: 500}
     for run in "abc":

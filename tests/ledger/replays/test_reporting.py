@@ -27,6 +27,7 @@ def replay_notices(ledger) -> list[str]:
     return [line.strip() for line in format_status(status(ledger, "line")) if "the replay of" in line]
 
 
+@pytest.mark.slow
 def test_compaction_gives_up_a_queued_replay(ledger, log):
     many(ledger, log, 2)
     ask(ledger, ONE, 1, 2)
@@ -71,6 +72,7 @@ NEWER = ONE.model_copy(update={"gates": [MaxDeadLetters(0.5)]})
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("how", ["a run", "a clear", "a run that another one adopts"])
 def test_replay_with_other_code_is_reported(ledger, log, how):
     """Amid a deploy a worker may have the old code still; which of two is the newer nobody can tell."""

@@ -45,7 +45,7 @@ def box(postgres):
         yield box
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_span_and_changed_sinks(box):
     box.commit([sale(1, on=1), sale(2, on=9)])
     box.commit([sale(3, on=20)])
@@ -59,7 +59,7 @@ def test_span_and_changed_sinks(box):
     assert "by Kafka timestamp" in summary and "nothing was replayed" in summary
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_dead_letters(box):
     box.commit([sale(1, on=1), sale(2, on=1, wrong=None)])
     box.commit([sale(3, on=1, wrong="text"), sale(4, on=1, wrong=None)])
@@ -76,7 +76,7 @@ def test_dead_letters(box):
     assert "New dead letters: 1 in transaction 1. Different dead letters in transaction 2: 1 → 2." in summary
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_cancelled_backfill_advises_a_new_one(box):
     for number in range(3):
         box.commit([sale(number, on=1)])
@@ -133,7 +133,7 @@ def test_new_rows_omit_duplicates(box, monkeypatch, bulk_rows):
     assert box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("clear", [0, 2])
 def test_cancelling_a_backfill_spares_other_requests(box, clear):
     for number in range(4):
@@ -146,7 +146,7 @@ def test_cancelling_a_backfill_spares_other_requests(box, clear):
     assert not succeeded and "transaction 2 was cancelled" in summary and box.replayed() == [1, 3]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_cancelling_a_backfill_spares_the_requests_that_it_replaced(box):
     for number in range(3):
         box.commit([sale(number, on=1), sale(number + 10, on=1, wrong="text")])

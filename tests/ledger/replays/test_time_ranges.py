@@ -109,6 +109,7 @@ def upgrade(conn, revision):
     command.upgrade(config, revision)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_superuser", [False, pytest.param(True, marks=pytest.mark.all)])
 def test_upgrade_needs_no_role_options(roles, by_superuser):
     with Ledger(roles.url(roles.owner)) as ledger, ledger.unchecked().begin() as conn:

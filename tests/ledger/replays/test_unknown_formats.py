@@ -22,6 +22,7 @@ def forget_formats(box):
     box.query("delete from ratchet.code_versions")
 
 
+@pytest.mark.slow
 def test_a_replay_needs_consent_once(loaded):
     box = loaded(shop(Json("id int, v int")), RECORDS)
     forget_formats(box)
@@ -33,6 +34,7 @@ def test_a_replay_needs_consent_once(loaded):
     box.replay(1)
 
 
+@pytest.mark.slow
 def test_the_deployed_format_is_never_unknown(loaded):
     box = loaded(shop(Json("id int, v int")), RECORDS)
     forget_formats(box)

@@ -65,6 +65,7 @@ def test_settings_are_checked_and_not_hashed():
         spec_of(ROWS, ledger_owner="owner")
 
 
+@pytest.mark.slow
 def test_prunes_by_age_in_bounded_steps(sandbox, monkeypatch):
     monkeypatch.setattr(auto_prune, "MAX_BATCHES", 1)
     box = sandbox(ROWS, keep_deltas=timedelta(0))
@@ -84,7 +85,7 @@ def test_prunes_by_age_in_bounded_steps(sandbox, monkeypatch):
     assert scope.what.endswith("1 to 5 are pruned")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_only_the_audit_log_grows(sandbox, tmp_path):
     attached, detached, direct = (Files(str(tmp_path / name)) for name in "abc")
     box = sandbox(

@@ -1,5 +1,7 @@
 """`attach` succeeds although the pipeline commits while it runs."""
 
+import pytest
+
 from ratchet import Append, Files
 from ratchet.destinations.custom.client import CustomClient
 from ratchet.operate.delivery.destinations import How
@@ -8,6 +10,7 @@ from tests.participants.recording import Recording, recorded
 from .sandbox import COLUMNS, records
 
 
+@pytest.mark.slow
 def test_from_here_delivers_a_concurrent_commit(sandbox, tmp_path, monkeypatch):
     def restart_and_commit(*arguments):
         monkeypatch.undo()

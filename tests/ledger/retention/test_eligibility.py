@@ -42,7 +42,7 @@ def faulty(rows: pa.Table):
     return {"plain": rows.set_column(0, "id", pc.multiply(rows["id"], 100))}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_advice_avoids_what_cannot_be_replayed(open_shop):
     shop = open_shop(PLAIN)
     shop.box.erase("plain", id=2)
@@ -85,7 +85,7 @@ def test_deleted_records_are_refused_by_every_selection(open_shop):
     assert "A replay cannot restore transaction 1, because Kafka" in shop.run("verify shop", 3)
 
 
-@slow
+@pytest.mark.all
 def test_a_stopped_replay_is_recommended_only_with_acceptance(open_shop):
     shop = open_shop(PLAIN)
     shop.box.deploy(spec_of(PLAIN, columns="id bigint from other not null, note string"))
@@ -114,7 +114,7 @@ def test_migrate_recommends_a_release_after_widening(open_shop):
     assert shop.box.ids("plain") == [1, 2, 3, 2**40]
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("start", ["2024-03", "2024-03-04"])
 def test_a_period_names_its_prepared_transactions(open_shop, start):
     shop = open_shop(PLAIN)
@@ -131,7 +131,7 @@ def test_a_period_names_its_prepared_transactions(open_shop, start):
     assert shop.queued() == [4]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_release_by_withdrawn_code_is_stale(open_shop):
     shop = open_shop(PLAIN, transform=f"{__name__}:rejecting")
     shop.edit(transform=f"{__name__}:faulty")
@@ -146,6 +146,7 @@ def test_a_release_by_withdrawn_code_is_stale(open_shop):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("recorded", [True, False])
 def test_a_table_that_another_route_took_over_keeps_its_rows(postgres, recorded):
     def spec(**sinks):

@@ -167,7 +167,7 @@ def test_unbounded_durations(open_shop):
         shop.box.prune()
 
 
-@slow
+@pytest.mark.all
 def test_only_merged_sinks_ban_replays(open_shop, tmp_path):
     shop = open_shop(PLAIN, TOTALS, keep_deltas=NOW)
     maintain(shop)
@@ -184,7 +184,7 @@ def test_only_merged_sinks_ban_replays(open_shop, tmp_path):
         shop.box.replay(2)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [CORRUPT, "delete from ratchet.kept_chunks where txid = 2"], ids=["bit", "missing"])
 def test_verify_finds_damage(open_shop, damage):
     shop = open_shop(PLAIN, keep_records="forever")
@@ -224,7 +224,7 @@ def test_drop_removes_kept_records(open_shop):
     assert kept(shop) == shop.box.query("table ratchet.kept_copies") == []
 
 
-@slow
+@pytest.mark.all
 def test_sample_finds_every_border(open_shop):
     shop = open_shop(PLAIN)
     shop.load(*range(4, 12))

@@ -99,7 +99,7 @@ def test_dates_select_preview_and_cancel(open_shop):
     assert "no replay of 2024-03-03" in shop.run(f"{day} --cancel --reason x", 1)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_new_sink_is_reported_until_it_is_filled(open_shop):
     shop = open_shop(PLAIN)
     old = shop.box.spec.code_hash

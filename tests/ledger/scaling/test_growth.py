@@ -53,6 +53,7 @@ def check_growth(small: Counts, large: Counts, factor: float) -> None:
     assert not faults, "\n".join(faults)
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     "case",
     ["stale", *(pytest.param(each, marks=pytest.mark.all) for each in ("bulk", "rare nulls", "tiny", "missing"))],
@@ -71,6 +72,7 @@ def test_work_is_linear_in_the_records(measure, monkeypatch, name, case):
     check_growth(small, large, 6)
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("name", ["upsert", "ordered", pytest.param("first", marks=pytest.mark.all)])
 def test_work_is_linear_without_the_indexes_of_the_deltas(measure, name):
     options = {"analyze": "analyze", "nulls": 0, "whole_tables": True, "deferred": True}

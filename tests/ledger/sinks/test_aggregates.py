@@ -53,7 +53,8 @@ def check(box, sink, table=None, parent="sales"):
     return expected
 
 
-@slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("parent", PARENTS)
 def test_equal_to_a_group_by(sandbox, null_keys, parent):
     random = Random(parent)
@@ -239,7 +240,8 @@ def test_privileges_survive_a_new_definition(sandbox, roles):
         assert roles.is_refused(roles.reader, f"table {COUNTS}") and not roles.is_refused(roles.reader, "table totals")
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("statistics", ["missing", "stale", "current"])
 def test_commit_reads_no_more_of_a_larger_group(sandbox, statistics):
     def rows_read(size):
@@ -266,7 +268,7 @@ def of_records(sink, columns=COLUMNS, **options):
     return Pipeline(name="sales", source=Topic("t", key="id string", value=Json(columns)), sinks=[log, sink], **options)
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("bulk", [False, True])
 def test_average_of_records(sandbox, monkeypatch, bulk):
     monkeypatch.setattr(bulk_merge, "MIN_ROWS", 1 if bulk else 100)

@@ -134,7 +134,7 @@ def before_first_write(ledger: Ledger, action: Callable[[], object]) -> None:
     sa.event.listen(ledger.engine, "before_cursor_execute", listen)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("has_connection", [False, True], ids=["own connection", "second connection"])
 def test_random_commits_match_a_dict(
     ledger: Ledger, log: Log, monkeypatch: pytest.MonkeyPatch, has_connection: bool

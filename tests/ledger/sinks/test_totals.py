@@ -77,7 +77,8 @@ def sandbox(postgres):
         yield start
 
 
-@slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("parent", "bulk"), [(parent, bulk) for parent in PARENTS for bulk in (False, True)])
 def test_totals_equal_a_group_by(sandbox, null_keys, monkeypatch, parent, bulk):
     if bulk:
@@ -117,7 +118,7 @@ def test_null_sums_and_empty_groups(sandbox):
     assert rows(box, "whole_copy", "amount_sum, n") == [(2, 1)] and box.verify() == []
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("parent", ["upsert", "first"])
 def test_grand_total_of_an_empty_parent(sandbox, parent):
     box = sandbox(spec(totals(key=None, to=COPY), parent=PARENTS[parent]))
@@ -135,7 +136,7 @@ def test_grand_total_of_an_empty_parent(sandbox, parent):
     assert not any(check.faults or check.unchecked for check in tally(box._ledger, box.spec, box._open, contents=True))
 
 
-@slow
+@pytest.mark.all
 def test_release_replaces_a_later_duplicate(sandbox):
     strict = COLUMNS.replace("bigint", "smallint")
     box = sandbox(spec(totals(to=COPY), parent=PARENTS["first"], columns=strict))
@@ -150,7 +151,7 @@ def test_release_replaces_a_later_duplicate(sandbox):
     assert rows(box, "copied", "xmin::text") == versions and box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_migrate_fills_totals_without_a_replay(sandbox):
     box = sandbox(spec(keep_deltas=timedelta(0)))
     box.commit([sale("a", "x", 1, fee=0.5), sale("b", "y", 2)])
@@ -205,7 +206,8 @@ def test_unmigrated_pipeline_names_a_missing_table(sandbox):
     assert rows(box) == [("x", 1, 1)]
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("adds", [True, False])
 @pytest.mark.parametrize("replays", [True, False])
 def test_outdated_spec_cannot_commit(sandbox, monkeypatch, adds, replays):
@@ -296,7 +298,7 @@ def test_committers_and_commands(sandbox):
     assert {"public.totals", "ratchet_delta.public.totals"} < set(drop(box._ledger, "sales", "a test", "me").relations)
 
 
-@slow
+@pytest.mark.all
 def test_recompute_with_removed_totals(sandbox):
     box = sandbox(spec(totals(), on_bad_row="dead_letter"))
     box.commit([sale("a", Random(1).randbytes(5000).hex(), 1), sale("b", "x", 2)])
@@ -314,8 +316,9 @@ def test_recompute_with_removed_totals(sandbox):
     assert astuple(recomputed(box))[1:] == (2, (), ())
 
 
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("order", [1, -1])
-@slow
 def test_recompute_with_added_or_removed_sum(sandbox, order):
     old, new = [totals(to=COPY), totals(to=COPY, sum=f"{AMOUNT}, fee decimal(9,2)")][::order]
     box = sandbox(spec(old))
@@ -328,7 +331,7 @@ def test_recompute_with_added_or_removed_sum(sandbox, order):
     assert rows(box, "copied") == [("x", 2, 1)]
 
 
-@slow
+@pytest.mark.all
 def test_recomputed_totals_are_reported_until_each_destination_has_them(sandbox, monkeypatch):
     copies = [COPY, Table("second", database="other")]
     first, second = (copy.address for copy in copies)
@@ -366,7 +369,7 @@ def test_recomputed_totals_are_reported_until_each_destination_has_them(sandbox,
     assert reported() == [] and rows(box, "second", "fee_sum") == [(Decimal("0.5"),)]
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("selector", [None, {"shop": "x"}])
 @pytest.mark.parametrize("is_deletion", [False, True])
 def test_skipped_group_is_delivered_with_its_next_change(sandbox, selector, is_deletion):
@@ -411,6 +414,7 @@ def two_commits(sandbox, parent):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("parent", "damage"), [*(("first", each) for each in DAMAGE), ("upsert", "changed"), ("null keys", "deleted")]
 )
@@ -423,7 +427,7 @@ def test_repair_of_the_parent_keeps_totals_right(sandbox, null_keys, parent, dam
     assert box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_repair_removes_an_inserted_row(sandbox):
     box = two_commits(sandbox, "upsert")
     box.commit([Record(None, key="d")])
@@ -432,7 +436,7 @@ def test_repair_removes_an_inserted_row(sandbox):
     assert rows(box) == rows(box, "copied") == INTACT and box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_repair_corrects_totals_that_took_in_the_damage(sandbox):
     box = two_commits(sandbox, "first")
     box.query("delete from sales where id = 'a'")
@@ -442,7 +446,7 @@ def test_repair_corrects_totals_that_took_in_the_damage(sandbox):
     assert rows(box) == rows(box, "copied") == INTACT and box.verify() == []
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize("parent", ["first", "upsert", "null keys"])
 def test_replay_of_an_intact_parent_leaves_other_groups_alone(sandbox, null_keys, parent):
     box = two_commits(sandbox, parent)

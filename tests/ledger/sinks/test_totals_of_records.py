@@ -13,6 +13,8 @@ def payments(parent, of):
     return Pipeline(name="p", source=Topic("t", value=Json("id int, amount int")), sinks=sinks)
 
 
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("parent", "of"), [("payments", "records"), ("records", "topic:records")])
 def test_of_records_continues_the_totals(postgres, parent, of):
     with Sandbox(payments(parent, None), postgres.ledger_url) as box:
@@ -22,6 +24,7 @@ def test_of_records_continues_the_totals(postgres, parent, of):
         assert box.query("select amount_sum from totals") == [{"amount_sum": 20}] and box.verify() == []
 
 
+@pytest.mark.slow
 def test_totals_of_a_sink_named_records(postgres):
     with Sandbox(payments("records", "sink:records"), postgres.ledger_url) as box:
         box.commit([PAYMENT])

@@ -34,7 +34,7 @@ def owner(ledger):
         conn.execute("select pg_reload_conf()")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_rows_are_found_after_a_bulk_load(owner, ledger):
     if owner.info.server_version < 180_000:
         pytest.skip("setting statistics with pg_restore_attribute_stats needs PostgreSQL 18")

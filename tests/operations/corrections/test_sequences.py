@@ -118,6 +118,7 @@ SEQUENCES = {
 """The first code version, the steps, and the outcome of the last step."""
 
 
+@pytest.mark.slow
 def test_corrections_change_only_the_selected_records(postgres):
     # Ann's second order is only in a row chunk until the erasure of Bob's uncovers it.
     steps = [(*DAYS[:-2], Order("a", "bob", paid=2)), FEE, ("backfill", 0), RATE, ("erase_customer", "bob")]
@@ -127,7 +128,7 @@ def test_corrections_change_only_the_selected_records(postgres):
         assert operator.now.stale == {1} and operator.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_erasure_reads_each_record_with_the_format_of_its_result(postgres):
     corrected, outdated = Order("a", topic=REFUNDS, seller="ann"), Order("b", seller="ann", paid=1)
     with Operator(postgres.ledger_url, replace(ROUTED, reads_seller=True)) as operator:

@@ -141,6 +141,7 @@ def test_other_callers_and_other_routes_are_left_alone(network, port):
             assert answer(new, b"hello") == b"hello"
 
 
+@pytest.mark.all
 def test_on_a_silent_route_nothing_is_even_acknowledged_and_what_was_said_comes_late(network, port):
     with connect(port) as patient, connect(port) as impatient:
         for one in (patient, impatient):

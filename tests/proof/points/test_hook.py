@@ -84,6 +84,7 @@ def hooked(script, ledger_url, directory, *arguments):
     return subprocess.run([sys.executable, "-c", script, *arguments], env=env, cwd=CHECKOUT).returncode
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("task", ["Decoding", "SinkRowsTask"])
 def test_a_reused_spark_worker_counts_each_release_task_separately(ledger_url: str, tmp_path: Path, task: str):
     migrate(ledger_url, [])
@@ -96,6 +97,7 @@ def test_a_reused_spark_worker_counts_each_release_task_separately(ledger_url: s
     assert [passed.pipeline for passed in read_trace(trace) if passed.point == connect] == ["first", "second", "first"]
 
 
+@pytest.mark.all
 def test_a_reused_spark_worker_counts_each_replay_task_separately(tmp_path: Path):
     trace = Armoury(tmp_path).trace
     trace.touch()
@@ -104,6 +106,7 @@ def test_a_reused_spark_worker_counts_each_replay_task_separately(tmp_path: Path
     assert reads == [("first", 1), ("second", 1), ("-", 1)]
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("side", ["before", "after"])
 def test_who_is_armed_to_die_as_it_connects_has_to_connect(ledger_url: str, tmp_path: Path, side: str):
     migrate(ledger_url, [])

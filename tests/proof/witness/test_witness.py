@@ -267,6 +267,7 @@ def test_a_whole_topic_is_held_against_the_tables(make_topic, ledger_url):
     }
 
 
+@pytest.mark.slow
 def test_records_of_a_voided_transaction_should_be_nowhere(make_topic, ledger_url):
     topic = make_topic(4)
     topic.transact((0, None, said(k="a", v=1)), (1, None, b"no JSON"))

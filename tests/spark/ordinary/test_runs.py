@@ -96,6 +96,7 @@ def numbered_matches(df):
     return {SINK: matched_twice(df)[SINK].withColumn("_n", F.col("number").cast("int"))}
 
 
+@pytest.mark.all
 def test_join_may_repeat_a_record_only_with_numbers(rig):
     topic, sinks = rig.topic(), [Accumulate(SINK, sum="a int")]
     rig.send(topic, *numbered([1, 2]))
@@ -121,6 +122,7 @@ def ranked_in_arrow(table: pa.Table):
     return {SINK: table.set_column(0, "a", pa.array(range(table.num_rows), pa.int32()))}
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("transform", [deduplicated, above_the_first, ranked_in_arrow])
 def test_run_and_preview_refuse_before_any_row_is_written(rig, transform):
     topic = rig.topic()
@@ -142,6 +144,7 @@ def filled(df):
     return {SINK: df.select(fill_with_the_maximum("a").alias("a"), "b")}
 
 
+@pytest.mark.all
 def test_probe_runs_again_only_for_a_new_kind_of_batch(rig, monkeypatch):
     probes, probe = [], FrameTrial._probe
     monkeypatch.setattr(FrameTrial, "_probe", lambda self, sample: probes.append(sample) or probe(self, sample))

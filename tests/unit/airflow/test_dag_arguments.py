@@ -172,7 +172,7 @@ def test_what_is_named_must_be_what_airflow_takes(given, said):
     assert str(error.value).startswith(f"Pipeline.{said}")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_name_that_cannot_be_imported_is_found_and_hides_no_other_pipeline(tmp_path):
     package = tmp_path / "mine"
     package.mkdir()

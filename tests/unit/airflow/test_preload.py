@@ -59,6 +59,7 @@ print(json.dumps(said))
 """
 
 
+@pytest.mark.all
 def test_a_task_has_this_project_loaded_unless_its_files_have_changed(tmp_path: Path):
     assert said(tmp_path, CHANGES) == [[True, None], [False, 1], [True, None]]
 
@@ -68,6 +69,7 @@ def test_what_a_broken_version_has_left_is_forgotten_when_it_is_mended(tmp_path:
     assert said(tmp_path, IS_MENDED) == [[False, 1], [False, None]]
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("setup", "expected"),
     [

@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 SCRIPT = """
 from ratchet.destinations.stored_rules import restore_rule
 for stored in (
@@ -17,6 +19,7 @@ for stored in (
 """
 
 
+@pytest.mark.slow
 def test_a_new_process_restores_the_rules_of_every_package():
     done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=False)
     assert done.stdout.split() == ["RecordKey", "TruncatedNumber", "OutputValues", "NotNull", "PostgresValues"]

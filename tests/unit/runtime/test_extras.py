@@ -95,7 +95,7 @@ def test_the_command_uses_the_source_of_the_installation(source, installer, comm
     assert extras.install_command(["delta"]) == command
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_only_the_lake_backends_and_the_demo_import_an_extra(tmp_path, monkeypatch):
     package = Path(extras.__file__).parent
     modules = [

@@ -64,7 +64,7 @@ def logs(draw) -> list[Batch]:
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @settings(deadline=None, max_examples=300)
 @given(logs(), st.data())
 def test_what_is_written_is_read_whole_and_cut_anywhere(log, data):
@@ -241,7 +241,7 @@ def test_importing_the_source_loads_no_compiled_code():
     assert subprocess.run([sys.executable, "-c", script]).returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_compiled_code_that_can_be_kept_nowhere_is_compiled_all_the_same():
     """And a process that only reads does not import what it does not need."""
     script = """

@@ -96,7 +96,7 @@ def test_no_damage_gives_a_wrong_record(how):
     assert told > 600
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("how", ["none", "lz4"])
 def test_a_checksum_that_is_right_does_not_save_what_the_format_forbids(how):
     batch = replace(sample(NONE, False)[0], codec=CODECS[how][0])

@@ -217,7 +217,7 @@ def reading_of(monkeypatch):
     return read
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_whatever_brokers_do_a_reading_is_exact(reading_of):
     for seed in range(1_500):
         chance = random.Random(seed)
@@ -308,6 +308,7 @@ def test_the_wait_begins_anew_with_every_record(reading_of):
     assert brokers.now > 100
 
 
+@pytest.mark.slow
 def test_partitions_take_turns_and_a_wait_for_a_turn_is_no_standstill(reading_of):
     logs = {p: plain(*[1] * 4)[0] for p in range(60)}
     brokers = Brokers(logs, small=True)
@@ -409,6 +410,7 @@ def test_short_outages_between_empty_fetches_fail_only_if_they_keep_recurring(re
             rows(reading)
 
 
+@pytest.mark.slow
 def test_faulty_brokers_never_shorten_a_compacted_range(reading_of):
     logs = {p: plain(*[1] * 9)[0] for p in range(4)}
     for seed in range(50):

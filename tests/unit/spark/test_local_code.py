@@ -38,7 +38,7 @@ def write(folder, files):
         (folder / name).write_text(text)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("deployed", "folder", "start", "edited", "module"),
     [

@@ -55,7 +55,7 @@ print(time.monotonic_ns() - first_statement, workers._age())
     assert running <= age <= time.monotonic_ns() - launched + 2 * tick
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("is_new", [True, False])
 def test_what_a_worker_has_loaded_for_its_first_task_is_left_alone_by_the_collector_from_then_on(is_new):
     loaded: list[list[object]] = []

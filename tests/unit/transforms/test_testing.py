@@ -268,7 +268,7 @@ def test_other_cuts_are_tried_than_single_records():
         check(spec_of(only_one_of_two), [order(n) for n in (1, 2, 3, 4)])
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_nothing_of_spark_is_loaded_for_a_transform_without_dataframes():
     program = "import sys, ratchet.testing; sys.exit('pyspark' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program]).returncode == 0

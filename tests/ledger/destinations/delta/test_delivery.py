@@ -105,6 +105,7 @@ def test_one_concurrent_delivery_succeeds(lake):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("replaces", [False, True])
 @pytest.mark.invariant("I1", "I2")
 def test_changed_marker_cancels_the_delivery(lake, monkeypatch, replaces):
@@ -181,6 +182,7 @@ with Ledger(url) as ledger:
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("moment", "comes"), [("before", 1), ("after", 2)])
 @pytest.mark.invariant("I1", "I2")
 def test_killed_delivery_is_atomic(lake, moment, comes):

@@ -95,7 +95,7 @@ def test_update_and_delete(keyed):
     assert len(keyed.there()) == 11
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_delivered_replay_and_rebuild(bare, log, where):
     lake = LakeOf(bare, where, log, "a bigint, b string", {"partition_by": "b"})
     migrate(bare.url, [lake.spec])

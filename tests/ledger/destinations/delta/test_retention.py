@@ -20,6 +20,7 @@ in_delta = homes("delta")
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("mode", "properties", "is_kept"),
     [

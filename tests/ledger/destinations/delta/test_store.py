@@ -144,7 +144,7 @@ def senders(lake: LakeOf, count: int) -> Iterator[list[Sender]]:
             each.kill()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I1", "I2")
 def test_late_and_concurrent_deliveries_apply_once(in_store):
     in_store.run("a")

@@ -77,7 +77,7 @@ def test_missing_bucket_is_reported_and_retried(bare, log, bucket, object_store)
     assert lake.rows() == appended(lake.ledger) != []
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("how", "error", "said"),
     [

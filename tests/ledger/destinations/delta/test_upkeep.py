@@ -26,7 +26,8 @@ COMMIT = "ratchet.destinations.delta_lake.log.commit"
 in_delta = homes("delta")
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("state", ["committed", "prepared", "open", "replay"])
 @in_delta
 def test_files_that_await_publication_are_kept(pipeline, home, state):
@@ -100,6 +101,7 @@ def test_the_marker_outlives_the_log(pipeline, home):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("winner", ["replay", "compaction"])
 @pytest.mark.parametrize("mode", ["into", "to", "upsert"])
 @in_delta
@@ -120,7 +122,7 @@ def test_compaction_races_a_replay(bare, log, home, mode, winner):
     assert content_faults(pipeline) == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @in_delta
 def test_compaction_races_appends_and_compactions(pipeline, home):
     for rival, compacted in [(pipeline.run, 2), (lambda: run_upkeep(pipeline), 0), (home.compact, 0)]:
@@ -138,7 +140,7 @@ def test_compaction_races_appends_and_compactions(pipeline, home):
     pipeline.assert_exact()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @in_delta
 def test_a_kill_after_each_step(pipeline, home):
     pipeline.run()
@@ -162,6 +164,7 @@ def test_a_kill_after_each_step(pipeline, home):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("mode", ["into", "to", "upsert"])
 @in_delta
 def test_every_type_and_added_columns(bare, log, home, mode):

@@ -23,7 +23,7 @@ def erase(pipeline: DirectPipeline, ratchet, monkeypatch):
     return lambda *arguments: ratchet("erase", "line", *arguments, "--deleted", "--reason", "a request", "--yes")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     "home", ["delta", *(pytest.param(kind, marks=pytest.mark.all) for kind in ("files", "iceberg"))], indirect=True
 )

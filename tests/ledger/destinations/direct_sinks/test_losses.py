@@ -61,7 +61,8 @@ def age(pipeline: DirectPipeline, hours: int) -> None:
         conn.execute(text("update ratchet.slices set tried_at = tried_at - :age"), {"age": timedelta(hours=hours)})
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("lost", ["data_files", "manifests"])
 def test_files_lost_before_commit_are_rewritten(pipeline: DirectPipeline, lost):
     pipeline.run()
@@ -146,6 +147,7 @@ def test_last_copy_is_kept_and_the_pipeline_halts(pipeline: DirectPipeline, loss
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 def test_old_files_at_risk_of_cleanup_are_redone(pipeline: DirectPipeline):
     young = pipeline.prepare()
     age(pipeline, 23)
@@ -202,7 +204,7 @@ def test_unmounted_disk_is_an_outage(pipeline: DirectPipeline, tmp_path):
     assert pipeline.commit(begun).txids == (1,)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_files_lost_after_commit_can_be_replayed(pipeline: DirectPipeline):
     pipeline.run()
     lost = prepare_and_lose(pipeline, decide=True)
@@ -236,6 +238,7 @@ def test_attach_leaves_an_operators_pause(pipeline: DirectPipeline):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 def test_loss_can_be_accepted_but_not_rebuilt(pipeline: DirectPipeline):
     pipeline.run()
     prepare_and_lose(pipeline, decide=True)
@@ -255,7 +258,7 @@ def test_loss_can_be_accepted_but_not_rebuilt(pipeline: DirectPipeline):
     assert pipeline.faults() != []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @on_disk
 def test_unpublished_commit_stays_replayable(pipeline: DirectPipeline, monkeypatch):
     monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)

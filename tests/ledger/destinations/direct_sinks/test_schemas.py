@@ -18,7 +18,7 @@ def migrate_to(pipeline: DirectPipeline, columns: str, *, connected: bool = True
     return migrate(pipeline.ledger.url, [replace(pipeline, columns=columns).spec], opener=opener, **options)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     "home", ["delta", *(pytest.param(kind, marks=pytest.mark.all) for kind in ("files", "iceberg"))], indirect=True
 )

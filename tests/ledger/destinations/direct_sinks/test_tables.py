@@ -57,7 +57,8 @@ def overwrite_schema(home, **options) -> None:
     write_deltalake(home.where.name, table, mode="overwrite", schema_mode="overwrite", **options)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @in_lakes
 def test_replay_during_compaction_keeps_no_old_row(pipeline: DirectPipeline, monkeypatch):
     pipeline.run()
@@ -207,6 +208,7 @@ def test_append_only_table_refuses_a_replay_early(pipeline: DirectPipeline):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @in_lakes
 def test_statistics_never_hide_a_row_from_a_filter(bare, log, home):
     log.stable = {0: 12, 1: 12}
@@ -234,7 +236,7 @@ def _literal(value: object, kind: pa.DataType) -> str:
     return f"date '{value}'" if isinstance(value, date) else f"'{value}'" if isinstance(value, str) else str(value)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("home", ["iceberg"], indirect=True)
 def test_manifest_keeps_iceberg_partition_values(bare, log, home):
     log.stable = {0: 10, 1: 10}
@@ -253,6 +255,7 @@ def test_manifest_keeps_iceberg_partition_values(bare, log, home):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @in_lakes
 def test_verify_reads_rows_and_not_paths(pipeline: DirectPipeline):
     for _ in range(3):

@@ -31,7 +31,7 @@ def vote_in_parts(pipeline: DirectPipeline, work, parts: list[list[dict]], lette
     pipeline.vote(work, sinks)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_vote_checks_positions_of_shuffled_rows(pipeline: DirectPipeline, monkeypatch, seed):
     monkeypatch.setattr("ratchet.sinks.writer.BUFFER_ROWS", 1 + 2 * seed)

@@ -37,6 +37,7 @@ pytestmark = pytest.mark.invariant("I1", "I7")
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 def test_rows_bypass_postgresql_and_appear_on_commit(pipeline: DirectPipeline):
     pipeline.run(lambda partition, offset: [{"a": 987654321, "b": "a secret"}])
     begun = pipeline.prepare(second)
@@ -55,7 +56,7 @@ def test_rows_bypass_postgresql_and_appear_on_commit(pipeline: DirectPipeline):
     assert pipeline.home.manifests() == set()
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 def test_only_the_voted_attempts_are_published(pipeline: DirectPipeline):
     begun = pipeline.begin()
     stale = a_try(pipeline.ledger, begun, 0, pipeline.spec)
@@ -79,6 +80,7 @@ def test_only_the_voted_attempts_are_published(pipeline: DirectPipeline):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 def test_group_commit_publishes_in_order(pipeline: DirectPipeline):
     earlier, empty, later = pipeline.prepare(), pipeline.prepare(lambda *_: []), pipeline.prepare(second)
     assert isinstance(pipeline.commit(later), Waits)
@@ -90,6 +92,7 @@ def test_group_commit_publishes_in_order(pipeline: DirectPipeline):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 def test_maintenance_publishes_for_a_dead_task(pipeline: DirectPipeline):
     begun = pipeline.prepare()
     pipeline.decide(begun)
@@ -103,6 +106,7 @@ def test_maintenance_publishes_for_a_dead_task(pipeline: DirectPipeline):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("rival_comes", ["before", "after the check"])
 def test_a_late_publisher_changes_nothing(pipeline: DirectPipeline, monkeypatch, rival_comes):
     pipeline.run()
@@ -130,7 +134,8 @@ def test_a_late_publisher_changes_nothing(pipeline: DirectPipeline, monkeypatch,
     pipeline.assert_exact()
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("partition_by", [(), "b"])
 @pytest.mark.parametrize("compacted", [False, True])
 def test_a_replay_replaces_only_its_own_rows(bare, log, home, partition_by, compacted):
@@ -151,7 +156,7 @@ def test_a_replay_replaces_only_its_own_rows(bare, log, home, partition_by, comp
         pipeline.assert_exact()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_void_publishes_nothing_until_replayed(pipeline: DirectPipeline):
     voided, following = pipeline.prepare(), pipeline.prepare()
     # A void cannot check files, so it leaves the next transaction to that one's commit task.
@@ -165,7 +170,7 @@ def test_void_publishes_nothing_until_replayed(pipeline: DirectPipeline):
     pipeline.assert_exact()
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 def test_a_release_adds_files_under_the_same_txid(pipeline: DirectPipeline):
     pipeline.log.stable = {0: 10, 1: 10}
     original = pipeline.run(lambda partition, offset: None if offset % 4 == 1 else first(partition, offset))
@@ -178,6 +183,7 @@ def test_a_release_adds_files_under_the_same_txid(pipeline: DirectPipeline):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("home", ["files"], indirect=True)
 @pytest.mark.parametrize(
     ("gate", "transform"),
@@ -198,6 +204,7 @@ def test_gates_keep_files_from_being_published(bare, log, home, gate, transform)
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 def test_every_type_is_stored_exactly(bare, log, home):
     log.stable = {0: 200}
     del log.beginning[1]
@@ -216,6 +223,7 @@ def test_every_type_is_stored_exactly(bare, log, home):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 def test_column_is_added_while_older_files_wait(pipeline: DirectPipeline):
     pipeline.run()
     waiting = pipeline.prepare()
@@ -243,6 +251,7 @@ def test_files_roll_at_their_size_limit(pipeline: DirectPipeline, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 def test_many_small_files_cause_a_warning(bare, log, home, monkeypatch):
     warnings = []
     monkeypatch.setattr(manifests, "get_logger", lambda: SimpleNamespace(warning=warnings.append))
@@ -263,6 +272,7 @@ def test_credentials_are_not_shown(pipeline: DirectPipeline):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 def test_concurrent_slices_set_up_the_table_once(pipeline: DirectPipeline):
     def start_together(of: DirectPipeline) -> None:
         barrier = Barrier(4)

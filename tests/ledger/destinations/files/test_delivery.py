@@ -208,7 +208,7 @@ with Ledger(url) as ledger:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("where", "number", "comes", "seen"),
     [

@@ -230,7 +230,7 @@ def test_case_only_column_difference_is_refused(files):
     assert files.seen() == before and files.mark().step == 2
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_format_change_needs_a_rebuild(files):
     files.run("a")

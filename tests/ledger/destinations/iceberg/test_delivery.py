@@ -123,7 +123,7 @@ def test_one_concurrent_delivery_succeeds(iceberg):
         assert iceberg.rows() == appended(iceberg.ledger) and iceberg.mark().step == number
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("step", "where"),
     [
@@ -137,7 +137,7 @@ def test_stalled_delivery_changes_nothing(iceberg, step, where):
     late(iceberg, step, where)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("step", "where"),
     [

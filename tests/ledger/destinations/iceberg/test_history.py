@@ -36,6 +36,7 @@ def test_expiry_cuts_the_log_and_keeps_parent_ids(postgres, home):
     assert parents(snapshots_of(home)) == parents([snapshots[1], *snapshots[3:]])
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("by", ["upkeep", "to", "into", "upsert"])
 @in_iceberg
 def test_an_earlier_expiry_is_corrected(postgres, home, by):
@@ -69,6 +70,7 @@ def test_a_rollback_is_a_gap_only_if_the_undone_snapshot_expired(postgres, home,
     assert rows_as_of(home, entries) == rows
 
 
+@pytest.mark.all
 @in_iceberg
 def test_a_correction_races_expiry_and_survives_lost_files(postgres, home):
     with loaded(postgres, home, 4) as box:

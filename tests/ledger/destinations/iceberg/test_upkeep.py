@@ -31,6 +31,7 @@ def set_properties(home, properties: dict[str, str]) -> None:
     home.loaded().transaction().set_properties(properties).commit_transaction()
 
 
+@pytest.mark.all
 @in_both_catalogs
 def test_tags_branches_and_the_marker_are_kept(pipeline, home):
     for _ in range(3):
@@ -62,6 +63,7 @@ def test_age_and_the_owners_settings(pipeline, home, monkeypatch):
         run_upkeep(pipeline)
 
 
+@pytest.mark.all
 @in_both_catalogs
 def test_expiry_races_a_replay(pipeline, home):
     first, last_step = pipeline.replay(1), "ratchet.destinations.iceberg.client.SingleAttempt.commit_once"
@@ -96,6 +98,7 @@ def test_a_rollback_during_expiry_is_still_detected(pipeline, home):
         pipeline.run()
 
 
+@pytest.mark.all
 @in_iceberg
 def test_a_kill_after_each_step(pipeline, home, monkeypatch):
     batch = "ratchet.destinations.iceberg.expiry.BATCH"
@@ -108,6 +111,7 @@ def test_a_kill_after_each_step(pipeline, home, monkeypatch):
     pipeline.assert_exact()
 
 
+@pytest.mark.all
 @in_iceberg
 def test_a_large_manifest_is_not_merged_with_small_ones(pipeline, home):
     def largest_manifest() -> tuple[int, str]:

@@ -134,6 +134,7 @@ def test_rows_and_deletions_of_a_keyed_sink_match(change: Change):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("seed", range(3))
 def test_random_rows_columns_and_layouts_match(ledger_url: str, conn: psycopg.Connection, monkeypatch, seed: int):
     dice = random.Random(seed)

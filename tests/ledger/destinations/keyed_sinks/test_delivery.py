@@ -105,6 +105,7 @@ def test_undelivered_deltas_are_not_compacted(in_table):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.invariant("I1")
 def test_compacted_deltas_require_a_rebuild(keyed):
     keyed.run("a", {0: row("x", 1), 1: row("y", 1)})

@@ -39,7 +39,7 @@ def values_of(dice: random.Random) -> dict[str, Any]:
     return {column.name: made[column.name] for column in OTHERS}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.invariant("I1")
 def test_keys_and_values_of_every_type_round_trip(bare, log, elsewhere, tmp_path, kind):

@@ -69,7 +69,7 @@ class Walk(KeyedWalk):
         return [tuple(row.values()) for row in found.select(names).to_pylist()]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.all) for n in range(1, 5))])
 @pytest.mark.invariant("I1", "I2", "I3")
 def test_state_matches_after_random_operations(bare, elsewhere, log, tmp_path, monkeypatch, seed):

@@ -33,7 +33,7 @@ def command(pipeline, ratchet, monkeypatch):
     return ratchet
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.slow
 @homes("delta", "iceberg", "delta-s3", "iceberg-rest")
 def test_dry_run_upkeep_and_repetition(pipeline, home, command):
     assert "has not been written yet" in command("optimize", "line")[1]
@@ -57,7 +57,7 @@ def test_a_pipeline_without_a_lake_is_refused(command):
     assert exit_status == 1 and "has no Delta Lake or Iceberg table" in error
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("mode", ["into", "to", "upsert"])
 @homes("delta", "iceberg")
 def test_readers_replay_and_repair_after_upkeep(bare, log, home, mode):
@@ -79,6 +79,7 @@ def test_readers_replay_and_repair_after_upkeep(bare, log, home, mode):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @homes("delta", "iceberg")
 def test_erasure_and_rewrite_of_lost_files(pipeline, home, command):
     pipeline.run()

@@ -44,6 +44,7 @@ def read(to: Files | DeltaLake) -> pa.Table:
     return ds.dataset(f"{to.name}/data", format=to.format, partitioning="hive").to_table().sort_by("_offset")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [only_in_all("parquet"), "csv", only_in_all("json")])
 def test_files_hold_exactly_the_rows_that_pass(candidates, tmp_path, form):
     to = Files(str(tmp_path), format=form)

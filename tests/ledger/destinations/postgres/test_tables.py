@@ -24,6 +24,7 @@ from tests.ledger.sinks.test_value_round_trip import ROWS, SPEC_OF_ALL, cells
 from tests.ledger.staging import a_try, appended, start, state, vote_of, write_all
 
 
+@pytest.mark.slow
 def test_two_pipelines_do_not_share_a_table(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     other = SENT.model_copy(update={"name": "other", "sinks": [Append("others", columns="a bigint", to=TO)]})
