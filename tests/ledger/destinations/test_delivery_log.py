@@ -74,7 +74,7 @@ def test_commit_logs_delivery_of_earlier_commit(ledger, log, elsewhere):
     assert untimed([entry["event"] for entry in entries]) == [f"delivered {rows} rows to warehouse:copied"]
 
 
-@pytest.mark.parametrize("method", ["copied", "as_csv", "selected", "joined"])
+@pytest.mark.parametrize("method", ["copied", "as_csv", "selected", "streamed"])
 def test_long_delivery_logs_progress(method, ledger_url, monkeypatch):
     monkeypatch.setattr(report, "PROGRESS_SECONDS", 0)
     monkeypatch.setattr(content, "_AT_A_TIME", 3)
@@ -84,7 +84,8 @@ def test_long_delivery_logs_progress(method, ledger_url, monkeypatch):
     source.has(1, [(number, "text") for number in range(7)])
     with source.change(1, 7) as change, capture_logs() as entries:
         tracked = report.DeliveryReport("lake").track(change)
-        list(getattr(tracked, method)(column if method == "joined" else [column]))
+        stream = content.streams.Stream(sql.SQL("textsend({})").format(column))
+        list(getattr(tracked, method)([stream if method == "streamed" else column]))
     messages = untimed([entry["event"] for entry in entries])
     assert "delivering to lake: read 3 of 7 rows" in messages
     assert messages[-1] == "delivering to lake: read 7 of 7 rows"
