@@ -35,6 +35,7 @@ def times(pattern):
     return texts
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("kind", ["timestamp", "date"])
 @pytest.mark.parametrize("timezone", ["UTC", "Europe/Berlin"])
 @pytest.mark.parametrize("pattern", PATTERNS)

@@ -35,6 +35,7 @@ REJECTED = [
 ]
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(("format_", "columns", "sent", "expected"), REJECTED, ids=lambda _: "")
 def test_remedy_releases_the_record(postgres, format_, columns, sent, expected):
     def pipeline(**options):

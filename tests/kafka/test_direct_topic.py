@@ -93,6 +93,7 @@ def wide_row(partition: int, offset: int) -> dict:
 
 
 @pytest.mark.invariant("I1")
+@pytest.mark.slow
 def test_records_and_their_order_equal_those_of_to(deploy, make_topic, kafka_properties):
     topics = make_topic(3), make_topic(3)
     pipeline = deploy(spec_into(*topics, columns=COLUMNS, key="tmi"))

@@ -76,6 +76,7 @@ def test_totals_reach_iceberg(sandbox, tmp_path):
 @pytest.mark.all(except_first=True)
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("bulk_from", [1, 10_000])
+@pytest.mark.slow
 def test_first_matches_a_dict_under_random_commits_and_replays(sandbox, monkeypatch, bulk_from):
     monkeypatch.setattr(bulk_merge, "MIN_ROWS", bulk_from)
     chance, history = random.Random(bulk_from), {}

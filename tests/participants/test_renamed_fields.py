@@ -46,6 +46,7 @@ def test_rename_is_refused_until_the_spec_decides(sandbox, commits, corrected, e
     assert tuples(box, "select amount_sum, n from sums") == [(expected, 101)]
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     "commits",
     [
@@ -65,6 +66,7 @@ def test_either_change_alone_loads(sandbox, commits):
     assert tuples(box, "select n from sums") == [(sum(map(len, commits)),)]
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     "commits",
     [
@@ -135,6 +137,7 @@ def test_private_pipeline_neither_names_nor_stores_the_new_field(sandbox):
     assert "amount_cents" not in str(stored) and "trace" not in str(stored)
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(("seed", "values"), [(0, [1]), (1, [1]), (2, [1, None]), (3, [1, None])])
 def test_projection_of_mixed_events_loads(sandbox, seed, values):
     generator, names = random.Random(seed), [f"f{n}" for n in range(30)]

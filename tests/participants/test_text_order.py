@@ -40,6 +40,7 @@ def test_text_that_sorts_wrongly_is_refused(sandbox, texts):
     assert tuples(box, "select * from latest") == tuples(box, "select * from ratchet.dead_letters") == []
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     "texts",
     [

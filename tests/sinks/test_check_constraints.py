@@ -19,6 +19,7 @@ from .test_row_checks import inspect, pipeline, verdicts
 UUID = "00000000-0000-0000-0000-00000000000"
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     ("kind", "check", "values"),
     [

@@ -203,6 +203,7 @@ def test_damaged_row_that_lost_is_not_carried(shop, monkeypatch, in_bulk):
         box.commit()
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("option", ["to", "into"])
 @pytest.mark.parametrize("kind", [Files, pytest.param(DeltaLake, marks=pytest.mark.slow)])
 def test_destination_keeps_the_other_rows(shop, tmp_path, option, kind):

@@ -41,6 +41,7 @@ def test_corrected_spec_loads_the_change(sandbox):
     assert amounts(box.query("table orders")) == {1: 20, 2: 5} and letters(box) == []
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     ("sinks", "record", "message"),
     [
