@@ -286,7 +286,8 @@ CHANGES = {
 }
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("change", CHANGES)
 def test_backfill_fails_if_expired_records_need_new_dates(load, scan_expired, change):
     declarations, is_known = CHANGES[change]
@@ -319,6 +320,18 @@ def test_a_replaced_time_pattern_can_move_expired_records(load, scan_expired, pa
     box.deploy(with_format(Json(columns, time_patterns=patterns)))
     scan_expired(box)
     assert overlap(box, "2025-03-05") == Overlap(unknown=unknown)
+
+
+@slow
+def test_listing_a_replaced_time_pattern_again_restores_the_dates(load, scan_expired):
+    columns = "v int, at timestamp"
+    box = load(with_format(Json(columns, time_patterns=["%m/%d/%Y"]), keep_records=None), [sale(4, at="05/03/2025")])
+    box.deploy(with_format(Json(columns, time_patterns=["%Y%m%d"])))
+    scan_expired(box)
+    assert "list it again" in " ".join(overlap(box, "2025-03-05").warnings)
+    box.deploy(with_format(Json(columns, time_patterns=["%Y%m%d", "%m/%d/%Y"])))
+    scan_expired(box)
+    assert (overlap(box, "2025-03-05"), overlap(box, "2025-05-03")) == (Overlap(), Overlap((1,)))
 
 
 @slow

@@ -147,7 +147,8 @@ def _by_event_time(
     if moved:
         warnings.append(
             f"WARNING: {column.name} had another source field, type, pattern or time zone in {spans(moved)}. If the "
-            "field was only renamed, list both names in the format, as in `from new_name or old_name`."
+            "field was only renamed, list both names in the format, as in `from new_name or old_name`. If a replaced "
+            "time pattern was right for those records and matches no newer value, list it again."
         )
     if unmoved := set(assumed) - moved:
         warnings.append(
