@@ -120,8 +120,10 @@ class People:
         """Of the latest fifty, one or two in a row."""
         if _is_full(line) or line.waiting_replays():
             return FULL
+        # Some versions remove a column, after which a replay is stopped unless the loss is accepted.
+        options = self.random.choice([(), ("--accept-loss",)])
         return self._to_transaction(
-            line, "COMMITTED", lambda txid: self._ask_for(line, txid, self.random.randint(0, 1))
+            line, "COMMITTED", lambda txid: self._ask_for(line, txid, self.random.randint(0, 1), *options)
         )
 
     def _replay_voided(self, line: CampaignLine) -> str:
