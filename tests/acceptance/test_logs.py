@@ -15,7 +15,7 @@ def messages(pipeline: Line, run: str, task: str, map_index: int = -1) -> str:
     return "\n".join(entry["event"] for entry in entries if entry.get("logger") == "ratchet")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_skipped_run_says_why(warm: Line):
     assert warm.ended(warm.trigger()) == "success"
     run = warm.trigger()
@@ -23,7 +23,7 @@ def test_skipped_run_says_why(warm: Line):
     assert re.match("ratchet: Skipped: .*record", warm.note(run))
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_healthy_run_logs_results_without_internals(warm: Line):
     warm.publish(30, bad=2)
     run = warm.trigger()

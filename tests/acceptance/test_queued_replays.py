@@ -36,7 +36,7 @@ def watched(asked: Line, whole) -> Iterator[psycopg.Connection]:
         asked.pause(True, REPLAYS_DAG)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_queued_replay_starts_within_ten_seconds(asked: Line, watched, record_property):
     asked.publish(10)
     assert asked.ended(asked.trigger()) == "success"

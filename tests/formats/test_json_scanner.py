@@ -153,7 +153,7 @@ def test_the_decoder_for_destinations_agrees_with_the_json_decoder() -> None:
     assert rendered.errors == expected.errors
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_numba_is_imported_only_for_enough_input_and_never_for_destinations() -> None:
     script = """
 import sys

@@ -153,7 +153,7 @@ def _spoilt(data, good: bytes) -> bytes:
     return good[:at] + data.draw(st.binary(max_size=4)) + good[at + data.draw(st.integers(0, 3)) :]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_twenty_thousand_mutated_values_are_rows_or_dead_letters_and_the_same_both_ways():
     rng = random.Random(7)
     base = Message(

@@ -61,7 +61,7 @@ def test_a_broker_lost_during_a_step_is_reported_as_an_outage(tmp_path, monkeypa
     producer.close()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("policy", ["compact", pytest.param("compact,delete", marks=pytest.mark.all)])
 def test_a_compacted_topic_takes_a_nullable_key_and_a_null_is_named(ledger, kafka_properties, policy):
     sent = sending(ledger, kafka_properties, spec_of(make_topic(kafka_properties, 3, cleanup_policy=policy)))

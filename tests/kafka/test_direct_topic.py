@@ -108,7 +108,7 @@ def test_records_and_their_order_equal_those_of_to(deploy, make_topic, kafka_pro
     assert pipeline.staged_txids == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_dead_attempts_are_deleted_unpublished(pipeline):
     first = pipeline.begin()

@@ -60,7 +60,7 @@ def values(eye: Poller) -> dict[str, float]:
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_each_state_of_a_line_is_measured(line: Line, eye: Poller):
     assert values(eye) == {"ratchet.up ledger": 1, "ratchet.up kafka": 1, "ratchet.read_time": pytest.approx(0, abs=60)}
     line.do("a")

@@ -72,8 +72,7 @@ def test_columns_are_suggested_by_the_first_records():
     assert columns(b"[1]", b"x", b"{}") is None
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize(
     "more",
     [

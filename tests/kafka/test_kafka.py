@@ -160,7 +160,7 @@ def described(properties: dict[str, str], group: str) -> dict[tuple[str, int], t
     return {(row[1], int(row[2])): (int(row[3]), int(row[5])) for row in rows if row[3] != "-"}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I11")
 def test_a_group_shows_exactly_the_offsets_that_are_mirrored(kafka_properties, client, make_topic):
     topic, other, group = make_topic(3), make_topic(), f"ratchet-{uuid4().hex}"

@@ -283,7 +283,7 @@ def made_again(partition: int, offset: int) -> dict:
     return {"k": "again", "a": offset}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_a_revision_of_what_was_sent_is_refused_and_one_of_a_void_is_sent(sent):
     sent.log.stable = {0: 30, 1: 30}

@@ -167,7 +167,7 @@ def test_many_that_go_on_at_once_send_each_row_once_and_wait_for_each_other(sent
     assert sent.mark["step"] == 5 and failed == fenced == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_second_sender_waits_for_a_slow_delivery_instead_of_fencing_it(sent, monkeypatch):
     monkeypatch.setattr(kafka_marks, "DECIDED_SECONDS", 0.1)
     sent.run("a")

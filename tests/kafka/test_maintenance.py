@@ -119,7 +119,7 @@ def test_a_retry_is_named_after_its_own_transaction(rig):
     assert [run_id.rpartition("_")[0] for _, run_id in rig.started] == ["maintenance_2"]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_what_each_of_many_pipelines_needs_is_done_and_what_fails_for_one_holds_up_no_other(rig):
     waiting, idle, new = rig.pipeline("waiting", 3), rig.pipeline("idle", 2), rig.pipeline("new", 1)
     lost, busy, queued = rig.pipeline("lost", 2), rig.pipeline("busy", 2), rig.pipeline("queued", 2)
@@ -172,7 +172,7 @@ def test_a_run_that_is_for_tomorrow_stops_nobody_and_where_none_begins_one_is_en
     assert len(set(rig.started)) == 2, "the line has moved"
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_no_run_is_started_of_a_line_that_is_paused_and_one_is_when_it_goes_on(rig):
     waiting, lost, replayed = rig.pipeline("waiting", 3), rig.pipeline("lost", 2), rig.pipeline("replayed", 2)
     specs = [waiting, lost, replayed]
@@ -300,7 +300,7 @@ def test_a_kafka_that_does_not_answer_fails_each_and_what_needs_none_is_done(rig
     assert "skipped because Kafka was unreachable" in failed["out_4"]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_the_task_fails_in_the_end_and_names_each(rig, monkeypatch):
     specs = [rig.pipeline(name, 1) for name in ("a", "b", "c", "d")]
     migrate(rig.ledger.url, specs)

@@ -70,6 +70,7 @@ def by_librdkafka(properties: dict[str, str], messages: Sequence[Message], parti
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("limit", [LIMIT, 30_000])
 def test_partitions_order_and_bytes_are_those_of_librdkafka(kafka_properties: dict[str, str], limit: int):

@@ -36,7 +36,7 @@ def test_there_is_no_estimate_beyond_the_batch_limit(kafka_properties):
     assert estimate(kafka_properties, [b"x" * 5000], "gzip", limits=Limits(batch_bytes=1000)) is None
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_estimating_does_not_load_compiled_code():
     script = "import sys, ratchet.source.record_size; sys.exit('numba' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0

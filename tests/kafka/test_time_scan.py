@@ -94,7 +94,7 @@ def watch_reads(monkeypatch, before=lambda number: None):
     return reads
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("reader", ["columnar", pytest.param("spark", marks=pytest.mark.all)])
 def test_scan_reads_each_partition_once(history, monkeypatch, reader):
     old = history(reader).load(1).load(1, voided=True).load(1)

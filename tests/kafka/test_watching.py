@@ -253,7 +253,7 @@ def test_slow_poll_requests_one_run(rig: Rig, monkeypatch):
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_pipelines_take_turns_for_worker_slots(rig: Rig):
     fast, slow, idle = rig.pipeline("fast"), rig.pipeline("slow"), rig.pipeline("idle")
     urgent = rig.pipeline("urgent", airflow={"default_args": {"priority_weight": 10}})

@@ -67,7 +67,7 @@ def test_too_many_dead_letters_are_a_no_with_its_numbers(ledger, log, number, pa
     assert (numbers["yes"], numbers["dead_letters"], numbers["records"]) == (passes, 2 * number, 20)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_change_in_rows_against_the_last_transactions_is_a_no(ledger, log):
     spec = gated(MaxChange("rows", 2))
     log.stable = {0: 200, 1: 200}

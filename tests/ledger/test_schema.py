@@ -111,7 +111,7 @@ def test_a_table_is_one_pipelines_for_ever_since_the_txids_of_another_mean_other
 HELD = {table.name: table for sink in sinks_of(SPEC) for table in sink.tables}
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("kept", HELD)
 def test_rows_of_transactions_that_the_ledger_does_not_know_are_not_mixed_with_its_own(ledger, log, kept):
     first = start(ledger, SPEC, log, "a")

@@ -111,7 +111,7 @@ def test_replay_of_a_file_from_which_delta_rs_deleted_rows(postgres, tmp_path):
         operator.check_verify()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_erasure_in_a_removed_and_pruned_sink_names_a_remedy(postgres, tmp_path):
     with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
         perform(operator, "deploy", [("Append", None)])
@@ -143,7 +143,7 @@ def test_erasure_reaches_revisable_destinations_and_stops_at_others(postgres, tm
         operator.check_verify()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_detaching_a_direct_sink_before_the_first_run_pauses(postgres, tmp_path):
     with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
         perform(operator, "deploy", [(DIRECT, "Parquet files")])

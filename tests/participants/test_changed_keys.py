@@ -53,8 +53,7 @@ def out(tmp_path):
     return Observer(tmp_path)
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("kind", SINKS)
 def test_replay_sends_only_changes(sandbox, out, kind):
     box = sandbox(spec_of(out.to, kind), deliver=True)

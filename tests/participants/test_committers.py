@@ -53,7 +53,7 @@ def records(*pairs):
     return [{"k": k, "v": v} for k, v in pairs]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_the_histogram_example_is_right_after_commits_and_replays(sandbox):
     box, chance, history = sandbox(word_counts.PIPELINE, setup=word_counts.SETUP), random.Random(3), {}

@@ -16,7 +16,7 @@ def change(op, key, **fields):
     return Record({"op": op, "before" if op == "d" else "after": key | fields}, key=key, topic="items")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("column", ["cost", pytest.param("price", marks=pytest.mark.all)])
 def test_replay_keeps_values(sandbox, column):
     box = sandbox(mirror("", "price int", "price"))

@@ -106,7 +106,7 @@ def to_kafka(kafka_properties):
 SLOW = [pytest.param(name, marks=pytest.mark.all) for name in ("delta", "iceberg", "mariadb", "custom", "kafka")]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("kind", [Upsert, First])
 @pytest.mark.parametrize("store", ["table", *SLOW])
 def test_a_table_of_keys_is_replayed_delivered_and_verified(request, sandbox, store, kind):
@@ -131,6 +131,7 @@ def test_a_table_of_keys_is_replayed_delivered_and_verified(request, sandbox, st
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("kind", [Upsert, First])
 def test_a_table_of_keys_can_gain_a_column(sandbox, kind):
     box = sandbox(pipeline(kind))

@@ -22,7 +22,7 @@ def events(*pairs):
     return [{"event_id": name, "amount": amount} for name, amount in pairs]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_totals_follow_commits_replays_and_releases(sandbox):
     box = sandbox(global_count.PIPELINE)
     box.commit([{"amount": 5}, {"amount": None}, {"amount": "7"}])
@@ -122,7 +122,7 @@ def test_events_without_an_id_are_not_duplicates_of_each_other():
     assert "event_id is declared not null" in result.dead_letters[0]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_destinations_get_only_changed_winners(sandbox, tmp_path):
     def spec(amount):
         sink = First("events", key="event_id string", columns="amount bigint", to=Recording.at(tmp_path))

@@ -16,6 +16,7 @@ def spec(is_routed, **options):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("is_routed", [False, True])
 def test_a_lowered_limit_applies_to_new_records_but_not_to_a_replay(sandbox, is_routed):
     record = Record([{"n": 1}, {"n": 2}], topic="p")

@@ -221,7 +221,7 @@ def test_totals_in_a_route(sandbox):
     assert box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_history_recipe(sandbox):
     box = sandbox(MIRROR)
     box.query(HISTORY_VIEW)

@@ -13,7 +13,7 @@ def record(batch):
     CALLS.append([[(row["k"], row["order"], row["n"]) for row in rows] for rows in states])
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_old_and_new_state_follow_commits_and_a_replay(sandbox):
     CALLS.clear()
     sinks, committer = [Accumulate("counts", key=COLUMNS, count="n")], Committer(f"{__name__}:record", revisable=True)

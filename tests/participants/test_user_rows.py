@@ -25,7 +25,7 @@ def box(store, sandbox):
     return sandbox(spec, deliver=True, endpoints={"db": Endpoint(store[0])})
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_rebuild_keeps_user_rows(box, store):
     for deleted, expected in ((0, [98, 99]), (1, [1, 98, 99])):
         result = attach(box._ledger, box.spec, "db:sent", How.ANEW, "a test", "me", box._open)

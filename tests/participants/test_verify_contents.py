@@ -257,7 +257,7 @@ def test_columns_outside_the_votes_are_compared(store, deploy):
     assert damaged(compared(box)) == [[1, 2]]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @stores("table", "csv", quick=["table"])
 def test_an_erasure_excuses_only_its_own_rows(store, deploy, monkeypatch):
     # A stored ledger can have erasures that were never queued for delivery.

@@ -94,7 +94,7 @@ def test_a_killed_jobs_cache_is_released(rig, spark_connect, monkeypatch, releas
     until("the erasure's advice empties the cache", lambda: not cached())
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_job_runs_without_a_marker(rig, spark_connect, monkeypatch):
     # The server refuses a view with this name.
     monkeypatch.setattr(cache_markers, "_prefix", lambda *_: "some.database.")

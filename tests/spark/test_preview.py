@@ -193,7 +193,7 @@ def slow(*values):
     return pytest.param(*values, marks=pytest.mark.all)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("transform", "message"),
     [

@@ -168,7 +168,7 @@ def test_a_key_with_a_nul_is_a_dead_letter(rig):
     assert content(rig.written(work, SINK)) == Counter([(0, 1, 1)])
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_tombstones_delete(rig):
     topic = rig.topic()
     rig.send(topic, b'{"a": 1}', b'{"a": 2}', None, None, b"", b'{"a": 3}', keys=[b"x", b"y", b"x", b"y", b"z", None])

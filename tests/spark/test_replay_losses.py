@@ -20,7 +20,7 @@ from .rig import SINK, address, every
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("reader", "transform"),
     [("columnar", None), ("spark", address(every)), ("columnar", Sql(rows="select price from records"))],

@@ -182,7 +182,7 @@ def test_what_retention_deletes_before_the_next_plan_stops_it_and_is_named(rig):
         begin(rig.ledger, spec, Run("dag", "second"), partial(rig.client.offsets, topic), lambda *_: True)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I2")
 def test_a_slice_keeps_to_its_plan_when_the_topic_grows_and_the_next_one_takes_the_new_partition(rig):
     topic, spec, work = started(rig)

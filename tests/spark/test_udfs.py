@@ -101,15 +101,13 @@ def loaded(rig):
     return {"topic": topic, "RATCHET_LEDGER_URL": rig.ledger.url, "RATCHET_KAFKA": json.dumps(rig.kafka)}
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("code", [WITH_COLUMN, UDFS, WITH_SESSION], ids=["column", "udfs", "session"])
 def test_validate_reports_what_is_unchecked(project, code):
     assert "unchecked" in project(code, sys.executable, "-m", "ratchet", "validate")
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("code", "spec"),
     [(WITH_COLUMN, SPEC), (UDFS, "import udf_jobs" + SPEC), (WITH_SESSION, SPEC)],

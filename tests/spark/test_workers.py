@@ -46,7 +46,7 @@ def test_sessions_share_their_workers_which_are_bounded_by_the_cores(spark_conne
     assert len(daemon.children()) <= 2 * CORES
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_worker_has_its_libraries_before_its_first_task(spark_connect):
     def is_loaded(_):
         return int("ratchet.spark.execution.worker_lane" in sys.modules and "pandas" in sys.modules)

@@ -151,7 +151,7 @@ def test_peak_memory_is_told_by_server(three, monkeypatch):
     assert peak["connect"] > 100 * 2**20 and peak["kafka"] > 100 * 2**20 and peak["postgres"] > 2**20
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_what_is_needed_first_is_made_and_warmed_when_the_servers_for_it_are_up(scratch):
     steps = []
 

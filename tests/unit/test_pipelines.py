@@ -303,7 +303,7 @@ sinks = {
 }
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("kind", sinks)
 @given(schema=st.none() | lengths, table=lengths, column=lengths)
 @example(schema=None, table="t" * 51, column="c" * 59)

@@ -248,7 +248,7 @@ def test_peak_memory_counts_the_whole_family(tmp_path, supervisor, monkeypatch):
     until("the script's memory is known", lambda: supervisor.peak_memory().get("script", 0) > 50_000_000)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_orphans_of_a_killed_supervisor_are_ended_by_the_next_start(tmp_path, supervisor, lines):
     # The supervisor that is killed: its server dies with it, its server's child does not.
     script = f"sleep 60 & echo $! > {tmp_path}/child; echo up; wait"

@@ -74,7 +74,7 @@ def test_erase_needs_a_reason_and_confirmation(ledger, log, ratchet):
     assert "erase by " in ratchet("history", "line", "1")[1]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_drop_needs_a_reason_and_confirmation(ledger, log, ratchet):
     committed(ledger, log, "a")
     assert ratchet("drop", "line", "--yes")[0] == 2

@@ -72,7 +72,7 @@ def some(line: Grown, sink: str, column: int) -> object:
     return next(value for value, txids in by_value.items() if 1 < len(txids) and value is not None)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     "sink, place, column", [("every", 0, "a"), ("every", 1, "b"), ("mine", 0, "a"), ("others", 0, "a")]
 )

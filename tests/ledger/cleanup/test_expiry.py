@@ -117,7 +117,7 @@ def test_open_or_recent_transaction_stops_expiry(line):
     line.is_right()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_expired_transaction_cannot_be_replayed(line):
     run = line.owners[2]
     begun = start(line.ledger, KEPT, line.log, run, 7)
@@ -142,7 +142,7 @@ def test_expired_transaction_cannot_be_replayed(line):
     line.is_right()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_unexpired_rows_block_a_prune(line, monkeypatch):
     """Nothing would say when they were committed."""
     monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
@@ -166,7 +166,7 @@ def test_unexpired_rows_block_a_prune(line, monkeypatch):
     line.is_right()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     "at_once", [pytest.param(1, marks=pytest.mark.all), 3, pytest.param(10_000, marks=pytest.mark.all)]
 )

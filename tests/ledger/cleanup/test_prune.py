@@ -242,6 +242,7 @@ PLANTED = {
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("of", PLANTED)
 def test_verify_finds_manually_deleted_history(aged, of):
     prune(aged, SPEC, "old", "me")

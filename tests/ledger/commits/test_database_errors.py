@@ -47,6 +47,7 @@ def refused(ledger: Ledger, log, run: str, **how) -> str:
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("sqlstate", [LIMIT, "57014", "40P01"])
 def test_repeated_rejection_halts_the_pipeline(ledger, log, sqlstate):
     refuse(ledger, sqlstate)
@@ -67,7 +68,7 @@ def test_repeated_rejection_halts_the_pipeline(ledger, log, sqlstate):
     is_whole(ledger, again)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_transient_server_error_does_not_halt(ledger, log):
     refuse(ledger, DISK_FULL)
     for run in "abcd":
@@ -80,7 +81,7 @@ def test_transient_server_error_does_not_halt(ledger, log):
     is_whole(ledger, begun)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_clearing_the_run_retries_a_halted_commit(ledger, log):
     refuse(ledger, LIMIT)
     for run in "abc":
@@ -91,7 +92,7 @@ def test_clearing_the_run_retries_a_halted_commit(ledger, log):
     assert head(ledger) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_rejected_replay_keeps_the_old_result(ledger, log):
     begun = start(ledger, SPEC, log, "a")
     prepare(ledger, SPEC, begun)

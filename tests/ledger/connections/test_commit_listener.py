@@ -162,7 +162,7 @@ def test_waiter_that_joins_mid_poll_misses_nothing(ledger, log, two, monkeypatch
     assert asyncio.run(waits())["why"] == "transaction 2 is COMMITTED"
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_waiters_share_one_connection(ledger, log, two, monkeypatch):
     migrate(ledger.url, [SPEC, LONG])
     long = [start(ledger, LONG, log, f"run {n}") for n in range(10)]

@@ -72,7 +72,7 @@ def test_dead_or_starting_stack_is_ignored(run, monkeypatch, postgres, tmp_path)
     assert isinstance(run("status", "line").exception, SettingsError)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_address_file_is_private_and_temporary(run, monkeypatch, scratch):
     home = scratch / "found"
     monkeypatch.setattr(addresses, "DEMO", home)

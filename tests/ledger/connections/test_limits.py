@@ -81,7 +81,7 @@ def whole(tasks: list[dict[str, Written]]) -> dict[str, SinkVote]:
     }
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_excess_tasks_wait_and_log_once(ledger, log, limited, said):
     begun = start(ledger, SPEC, log, "a")
     for part in begun.slices:

@@ -39,7 +39,7 @@ def take_back(ledger, dry_run):
     return replay.cancel_range(ledger, SPEC, 1, 1, "no", "me", dry_run=dry_run)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("move", [retry, abort, ask, take_back])
 def test_dry_run_predicts_and_changes_nothing(ledger, log, move):
     log.stable = {0: 500, 1: 500}

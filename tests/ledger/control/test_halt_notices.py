@@ -240,7 +240,7 @@ def test_private_pipeline_omits_error_messages(ledger, log):
     assert error.startswith("ConnectionError at control/test_halt_notices.py:") and "mail" not in error
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_airflow_notifier_can_template_the_halt(ledger, log):
     spec = spec_of("notifier")
     halt(ledger, log)
@@ -286,6 +286,7 @@ def context_of(run: str, **states: str) -> dict:
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("teller", ["settle", "begin", "maintenance"])
 def test_any_task_reports_a_halt(ledger, log, monkeypatch, teller):
     spec = spec_of("paged")

@@ -141,7 +141,7 @@ def test_halt_is_reported_with_the_pause(ledger, log):
     assert wanted(ledger, log) is None and skipped(ledger, log, "f").reason is Skip.PAUSED
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_replays_continue_during_a_pause(ledger, log):
     log.stable = {0: 500, 1: 500}
     for run in "ab":

@@ -42,6 +42,7 @@ from ..waiting import at, awaited, looked_at
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("spec", [SPEC, PLAIN, BY_RECORDS], ids=["three sinks", "two sinks", "records start runs"])
 def test_pause_finishes_open_work_and_begins_none(ledger, log, spec):
     log.stable = {0: 200, 1: 50}

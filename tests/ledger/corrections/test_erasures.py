@@ -46,7 +46,7 @@ def test_erasure_goes_before_a_queued_replay_that_fails(shop):
     assert box.amounts() == [1, 4, 10]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_without_chunks_nothing_is_erased_until_a_replay(shop):
     box = shop(ORDERS, declare(keep_records=None, keep_deltas=timedelta(0)))
     box.deploy(declare())

@@ -23,6 +23,7 @@ pytestmark = pytest.mark.slow
 ORDERS = [order(1, ANN, 1), order(2, BOB, 2)]
 
 
+@pytest.mark.all
 def test_replay_completes_an_erasure_from_a_damaged_store(shop, tmp_path):
     sink = Append("orders", columns=COLUMNS, into=Files(str(tmp_path / "orders")))
     box = shop(ORDERS, declare([sink]), deliver=True)
@@ -45,6 +46,7 @@ def test_verify_allows_for_the_chunks_that_an_expiry_deleted(shop):
     assert box.verify() == []
 
 
+@pytest.mark.all
 def test_advice_for_a_stopped_replay_names_its_periods(shop):
     box = shop([order(1, ANN, 1, cost=10), order(2, BOB, 2), order(3, BOB, 3)])
     box.deploy(declare(columns="customer string, amount bigint from cost, at timestamp"))

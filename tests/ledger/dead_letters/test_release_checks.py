@@ -174,6 +174,7 @@ def test_released_transaction_is_recomputed_whole(line):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("ratio", [0.2, 0.5])
 def test_gates_see_the_combined_result(rich_ledger, log, ratio):
     line = Line(rich_ledger, log)

@@ -122,7 +122,7 @@ def test_destination_receives_released_rows(loaded, how):
     assert_damage_is_found(box, "copied")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_undelivered_rows_keep_a_removed_column(loaded):
     box = loaded(spec(0, "id int, fee decimal(4,2)", to=COPY))
     detach(box._ledger, "sales", COPY.address, *AUDIT)
@@ -136,7 +136,7 @@ def test_undelivered_rows_keep_a_removed_column(loaded):
     assert box.verify() == ["sales: transaction 3 does not match the checksum in the ledger"]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_release_without_rows_keeps_the_old_columns(loaded):
     box = loaded(spec(0, "id int", to=COPY))
     box.deploy(spec(0, to=COPY))
@@ -145,7 +145,7 @@ def test_release_without_rows_keeps_the_old_columns(loaded):
     assert faults(box) == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_retyped_column_of_an_existing_table(loaded):
     box = loaded(spec(0, existing=True), OWN)
     box.query("alter table sales alter n type text")
@@ -157,7 +157,7 @@ def test_retyped_column_of_an_existing_table(loaded):
     assert faults(box) == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_direct_sink_with_an_added_column(loaded, tmp_path):
     lake = DeltaLake(str(tmp_path))
     box = loaded(spec(0, "id int", into=lake))

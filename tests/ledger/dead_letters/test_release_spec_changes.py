@@ -48,6 +48,7 @@ def adopted_with(line: Line, spec):
     return begin(line.ledger, spec, Run("dag", "deployed"), line.log.offsets, lambda *_: False)
 
 
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_release_refuses_rows_of_a_skipped_sink(line):
     line.spec = WITHOUT

@@ -91,7 +91,7 @@ def to_review(box: Sandbox) -> int:
     return letters.count if letters else 0
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_group_is_acknowledged_and_released(box):
     for start in (0, 10, 20):
         box.commit([order(start + 1, start + 0.5), order(start + 2, 7.25), order(None), b'{"email": "ada@%d' % start])
@@ -119,7 +119,7 @@ def test_a_group_is_acknowledged_and_released(box):
     assert to_review(box) == 8 and box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_only_other_records_warn_again(box):
     box.commit([order(1), order(2), order(None)])
     ratchet("dlq", "--acknowledge", "--reason", "junk")

@@ -81,6 +81,7 @@ def test_failed_attach_changes_nothing(ledger, log, elsewhere, ratchet):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("how", ["--anew", "--from-here"])
 def test_attach_rebuilds_or_starts_from_here(ledger, log, elsewhere, ratchet, how):
     sent(ledger, elsewhere, log, "a")

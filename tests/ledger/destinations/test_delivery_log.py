@@ -36,6 +36,7 @@ def test_summary_has_iceberg_snapshot(in_postgresql):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 def test_summary_of_direct_write(pipeline):
     outcome = pipeline.commit(pipeline.prepare(second))
     expected = f"transaction 1: committed; delivered {len(pipeline.rows())} rows to {pipeline.address}"
@@ -46,8 +47,8 @@ def test_summary_of_direct_write(pipeline):
     assert untimed([outcome.message]) == [expected]
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("kind", ["table", "delta"])
-@pytest.mark.slow
 def test_keyed_summary_counts_changed_keys(kind, bare, elsewhere, log, tmp_path):
     keyed = Keyed.made(bare, Place.of(kind, elsewhere, tmp_path), log)
     keyed.run("a", {0: row("x"), 1: row("y"), 2: row("z"), 3: row("w")})

@@ -78,6 +78,7 @@ def test_replay_corrects_a_copy_after_a_restore(warehouse, databases, kind):
         assert not (box.comparison().faults or box.comparison().unchecked)
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("kind", ["totals", "first"])
 def test_replay_sends_a_missed_deletion(warehouse, kind):
     box = warehouse(pipeline(kind))
@@ -105,6 +106,7 @@ def test_skip_lasts_until_the_row_is_sent(warehouse):
     assert (box.copied(), box.gaps()) == ([(1, 5), (2, 10)], [])
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("kind", ["append", "first"])
 def test_replay_repairs_a_copy_or_names_the_remedy(warehouse, elsewhere, kind):
     box = warehouse(pipeline(kind))

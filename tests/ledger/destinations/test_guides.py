@@ -68,12 +68,14 @@ def test_files(check, duck, tmp_path):
     check("Files", partial(fetch, duck), edits)
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("argument", ["to", "into"])
 def test_delta_lake(argument, check, duck, tmp_path):
     edits = {"to=": f"{argument}=", "from sales.orders": "from delta_scan('/lake/orders')", "/lake": str(tmp_path)}
     check("Delta Lake", partial(fetch, duck), edits)
 
 
+@pytest.mark.all
 def test_iceberg(check, duck, elsewhere, tmp_path):
     properties = on_postgresql(elsewhere.url, tmp_path)
 

@@ -136,6 +136,7 @@ def test_backup_of_a_rebuilt_table_catches_up(warehouse, elsewhere):
     assert (box.copied(), box.gaps()) == ([(1, 10), (2, 10)], [])
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("moment", "ids"), [("before", [1, 2, 3]), ("after", [1, 3])])
 def test_killed_from_here_records_only_real_losses(warehouse, tmp_path, moment, ids):
     lake = Files(str(tmp_path / "lake"))

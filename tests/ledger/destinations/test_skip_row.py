@@ -77,7 +77,7 @@ def stuck(pending: Ledger, elsewhere: Elsewhere) -> Ledger:
     return pending
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_the_command_in_status_frees_the_pipeline(stuck, log, elsewhere, ratchet):  # noqa: F811
     output = ratchet("status", "line")[1]
     assert "the row from t-1 offset 13 in transaction 2" in output and 'violates check constraint "odd"' in output
@@ -278,8 +278,8 @@ def test_files_and_lakes_are_freed(bare, log, elsewhere, tmp_path: Path, kind):
     counts_agree(bare, lake.spec, lake.opens)
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("kind", ["table", *(pytest.param(k, marks=pytest.mark.all) for k in ("delta", "iceberg"))])
-@pytest.mark.slow
 def test_only_one_version_of_a_key_is_skipped(bare, log, elsewhere, tmp_path, kind):
     keyed = Keyed.made(bare, Place.of(kind, elsewhere, tmp_path), log, columns="a bigint, s array<double>")
     keyed.run("a", {0: row("x", 1, s=None)})

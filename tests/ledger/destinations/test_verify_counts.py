@@ -62,7 +62,7 @@ def test_rows_from_other_sources_are_ignored(ledger, log, elsewhere):
     assert counted(ledger, SENT, elsewhere.opens) == {f"{ADDRESS}: rows of transactions 1 to 3": (40, [])}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_new_destination_counts_from_its_start(bare, log, elsewhere):
     plain = SENT.model_copy(update={"sinks": [SENT.sinks[0].model_copy(update={"to": ()}), *SENT.sinks[1:]]})
     migrate(bare.url, [plain])
@@ -131,8 +131,7 @@ def kept(request, bare, log, tmp_path) -> LakeOf | FilesOf | IcebergOf:
             return request.getfixturevalue("in_postgresql")
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 def test_every_file_format_is_counted(kept):
     for run in ("a", "b"):
         kept.run(run)

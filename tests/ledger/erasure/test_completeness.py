@@ -346,7 +346,7 @@ def test_value_in_another_case(open_box):
     assert result.rows == {1: 1} and copy.removal.endswith("_offset=1") and result.warnings
 
 
-@slow
+@pytest.mark.all
 def test_structured_key(open_box):
     source = Topic("t", value=Json(FIELDS), key=KafkaConnect("id int not null"))
     box = open_box(Pipeline(name="shop", source=source, sinks=[LATEST], keep_records="forever"))
@@ -358,7 +358,7 @@ def test_structured_key(open_box):
     assert not box.tables_with(ALICE) and not box.pending()
 
 
-@slow
+@pytest.mark.all
 def test_advice_for_the_history(open_box):
     box = open_box(spec_of())
     for number in range(3):

@@ -177,6 +177,7 @@ def moving(records: pa.Table):
     return {"latest": pa.concat_tables([rows, deletions])}
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("kind", "options", "records"),
     [
@@ -228,7 +229,7 @@ def test_total_of_a_kept_deletion_is_reported(open_box):
     assert amounts(box) == [10] and not box.tables_with(ALICE) and not box.erase_records(customer=ALICE).problems
 
 
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("kind", ["source key", "computed key"])
 def test_bad_records_and_stale_statistics(open_box, kind):
     box = open_box(spec_with(kind))

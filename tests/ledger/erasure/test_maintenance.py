@@ -30,6 +30,7 @@ def test_maintenance_completes_an_interrupted_erasure(open_box):
     assert not box.pending() and not is_due(box)
 
 
+@pytest.mark.all
 def test_records_that_await_their_copy(open_box):
     box = open_box(spec_of(keep_records=None))
     box.commit([order(1, ALICE), order(2, BOB)])
@@ -47,6 +48,7 @@ def test_records_that_await_their_copy(open_box):
     assert box.ids("orders") == [2] and not box.tables_with(ALICE)
 
 
+@pytest.mark.all
 def test_erasure_keeps_the_progress_of_the_copy(open_box):
     box = open_box(spec_of(keep_records=None))
     box.commit([order(1, ALICE)])
@@ -60,6 +62,7 @@ def test_erasure_keeps_the_progress_of_the_copy(open_box):
         assert any("SINK COLUMN=VALUE" in each.removal for each in result.copies)
 
 
+@pytest.mark.all
 def test_restored_sink_has_a_gap(open_box):
     def sinks_with_copies():
         return [each.location for each in box.erase_records(customer=ALICE).copies if each.kind == "sink"]

@@ -106,7 +106,7 @@ def test_invalid_input(given, error):
     assert ALICE not in str(raised.value)
 
 
-@slow
+@pytest.mark.all
 def test_remaining_records_by_key_and_position(open_box, monkeypatch):
     box = open_box(spec_of())
     box.commit([order(1, ALICE), Record(f"{{{ALICE}", key=2), Record({"customer": BOB, "for": ALICE}, key=3)])
@@ -177,7 +177,7 @@ def test_field_under_its_earlier_name(open_box):
     assert box.erase_records(customer=ALICE).rows == {1: 1}
 
 
-@slow
+@pytest.mark.all
 def test_routes(open_box):
     columns = {"orders": f"id int, {FIELDS}", "visits": "id int, customer string", "people": "id int, email string"}
     routes = [

@@ -107,8 +107,7 @@ def by_voided(box):
     box.commit()
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("revise", [by_backfill, by_clear, by_erasure, by_release, by_voided])
 def test_only_stale_fills_an_accepted_gap(history, revise):
     box = history(TOO_LARGE if revise is by_release else 1, voided=revise is by_voided)
@@ -186,7 +185,7 @@ def test_destinations_and_committers_get_nothing_of_a_skipped_sink(history, tmp_
     assert box.keys() == ids_in(lake) == box.keys("copied") == [4] and box.verify() == []
 
 
-@slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("revise", [by_release, by_voided])
 def test_rows_before_an_unaccepted_gap_are_reported(history, revise):
     box = history(TOO_LARGE, voided=revise is by_voided)

@@ -104,7 +104,7 @@ def test_recreated_table_lacks_everything(open_shop, declared):
     assert shop.box.ids("totals") == [1, 2, 3] and gaps(shop) == [] and shop.box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_removed_sink_lacks_released_rows(open_shop):
     shop = open_shop(PLAIN, TOTALS, columns=f"{COLUMNS} not null")
     shop.edit(source=Topic("shop", value=Json(COLUMNS)))
@@ -138,8 +138,7 @@ def test_voids_and_losses(open_shop):
     assert gaps(shop) == [("totals", "added", [[4, 4]], True, False), lost]
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize(("sink", "safe"), [(LATEST, [3]), (EARLIEST, [1]), (ORDERED, [])])
 def test_fill_that_could_be_overridden_needs_acceptance(open_shop, sink, safe):
     shop = open_shop(PLAIN)
@@ -158,7 +157,7 @@ def test_fill_that_could_be_overridden_needs_acceptance(open_shop, sink, safe):
     assert gaps(shop) == [("added", "added", [[2, 2]], False, True)] and shop.box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_first_needs_acceptance_if_kafka_deleted_earlier_records(open_shop):
     shop = open_shop(PLAIN)
     shop.patch("ratchet.commands.replay.retained_offsets", lambda *_: replace(shop.box._topic(), beginning={0: 1}))
@@ -194,7 +193,7 @@ def test_compacted_fill_resurrects_no_key(open_shop, is_compacted_away):
     assert gaps(shop) == ([("added", "added", [[1, 2]], True, False)] if is_compacted_away else [])
 
 
-@slow
+@pytest.mark.all
 def test_plain_replay_fills_only_the_accepted_gap_of_an_append(open_shop):
     shop = open_shop(PLAIN)
     deploy(shop, PLAIN, Append("copied", columns=COLUMNS), EARLIEST, TOTALS.model_copy(update={"of": "records"}))

@@ -5,7 +5,7 @@ import pytest
 from .example import blocks_of, follow, opening
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_drift_is_reported_and_corrected(postgres):
     with opening("schema-changes.md", postgres.ledger_url) as box:
         (drift,), (report,) = box.drift(), blocks_of("schema-changes.md", "## Schema drift")

@@ -63,7 +63,7 @@ def test_transaction_fits_in_80_columns(ledger, log, ratchet):
     assert shown["applied"] == 0 and [s["voted_at"] is not None for s in shown["slices"]] == [True, True]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_count_of_one_uses_the_singular(ledger, log, ratchet, tmp_path):
     log.stable = {0: 1, 1: 0}
     assert "1 offset in 1 slice\n" in "".join(f"{line}\n" for line in lines_of(upcoming(ledger, SPEC, log.offsets)))

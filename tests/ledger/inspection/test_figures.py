@@ -52,7 +52,7 @@ def load(box, keys, records, totals):
     return figures
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("bulk_rows", [1, 100])
 def test_loads(postgres, monkeypatch, bulk_rows):
     monkeypatch.setattr(bulk_merge, "MIN_ROWS", bulk_rows)

@@ -82,7 +82,7 @@ def test_halted_time_is_excluded_after_a_retry(ledger, log):
     assert took.keys() == {"start", "process", "commit", "all"} and all(0 <= of < 60 for of in took.values())
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_void_ends_the_transaction_when_decided(ledger, log):
     halted(ledger, log)
     earlier(ledger, 60)
@@ -114,7 +114,7 @@ def test_unattempted_transaction_is_only_begun(ledger, log):
     assert names(bar_of(ledger, 2)) == ["start", "wait", "start", "wait", "start", "halted"]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_phases_of_prepared_and_aborted_work(ledger, log):
     committed(ledger, log, "a")
     log.stable = {0: 500, 1: 500}

@@ -28,7 +28,7 @@ def said_of(line: Line, txid: int) -> str:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_result_includes_released_rows(rich_ledger, log):
     line = three(rich_ledger, log)
     before = transaction(rich_ledger, line.spec.name, 2)
@@ -72,7 +72,7 @@ def test_replay_replaces_result_and_releases(rich_ledger, log):
     assert replaced == {2: False, 1: True, 0: True}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_queued_releases_and_replays_are_distinct(rich_ledger, log):
     line = three(rich_ledger, log)
     line.ask(2, 3)

@@ -53,6 +53,7 @@ def text_of(markdown):
     return "".join(token.content for token in tokens), {token.type for token in tokens}
 
 
+@pytest.mark.all
 def test_same_warnings_everywhere(package, ledger_url):
     name, problem = "files", "one file per transaction"
     env = {"RATCHET_LEDGER_URL": ledger_url, "RATCHET_KAFKA": "", "RATCHET_SPARK": "", "RATCHET_AIRFLOW_URL": ""}
@@ -69,6 +70,7 @@ def test_same_warnings_everywhere(package, ledger_url):
     assert warning.replace("`", "") in text_of(create_dags()[name].doc_md)[0]
 
 
+@pytest.mark.all
 def test_a_wrong_spec_is_refused_everywhere_and_holds_up_no_other(package, ledger_url):
     env = {"RATCHET_LEDGER_URL": ledger_url, "RATCHET_KAFKA": "", "RATCHET_SPARK": "", "RATCHET_AIRFLOW_URL": ""}
     (package / "total.py").write_text(IMPORTS + SPECS["total"].replace("max=", "sum="))

@@ -97,7 +97,7 @@ def test_offset_is_found_in_each_generation(ledger, log):
     assert all(sinks_of(p)["rows"][0][0]["a"] == 3 for p in found)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_compacted_and_expired_rows_are_labelled(ledger_url, log):
     spec = RICH.model_copy(
         update={"sinks": [Append("kept", columns="a bigint", keep=timedelta(days=1)), RICH.sinks[2]]}

@@ -9,7 +9,7 @@ from ratchet.testing import Sandbox
 ENDS = {"timestamp": ["0001-01-01T00:00:00Z", "9999-12-31T23:59:59.999999Z"], "date": ["0001-01-01", "9999-12-31"]}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("kind", ENDS)
 @pytest.mark.parametrize("zone", ["Pacific/Kiritimati", "America/Los_Angeles"])
 def test_first_and_last_day_are_loaded_and_replayed(postgres, kind, zone):

@@ -54,7 +54,7 @@ def test_old_spec_cannot_commit_after_migration(ledger, log):
         commit(ledger, WIDER, begun.claim)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_history_records_the_column_change(ledger, log):
     committed(ledger, log, "a")
     migrate(ledger.url, [WIDER], who="a tester", dry_run=True)

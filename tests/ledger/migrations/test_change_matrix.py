@@ -269,7 +269,7 @@ def test_compaction_by_old_spec_keeps_new_columns(grown):
     line.is_right()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_verify_finds_a_dropped_user_column(grown):
     line = grown(GROWN)
     line.migrated(NAMED["own: column dropped"].of(GROWN))

@@ -63,7 +63,7 @@ def test_work_of_another_spec_is_restarted(ledger, log, sinks):
 NEW = SPEC.model_copy(update={"gates": [MaxDeadLetters(0.5)]})
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_rolling_deploy_does_not_cause_a_halt(ledger, log):
     old = SPEC
     begun = start(ledger, old, log, "r0")

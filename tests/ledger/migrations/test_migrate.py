@@ -81,7 +81,7 @@ def test_index_build_does_not_block_writers(ledger, narrow):
     assert only_partial_minimum(ledger)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_interrupted_index_is_rebuilt(ledger, narrow):
     with building(ledger) as (_, done):
         with ledger.begin() as conn:

@@ -82,7 +82,7 @@ def test_names_that_differ_only_in_the_dot(postgres):
         check(box)
 
 
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("order", [1, -1])
 def test_destinations(postgres, order):
     names, endpoints = ["api", "api_pkey", "api_key"][::order], {"other": Endpoint("")}

@@ -21,6 +21,7 @@ def administer(roles, statement):
         conn.execute(sql.SQL(statement).format(sql.Identifier(roles.reader)))
 
 
+@pytest.mark.all
 def test_later_sinks_are_granted(roles):
     owner = roles.url(roles.owner)
     migrate(owner, [], roles.pipeline, roles.reader)
@@ -39,6 +40,7 @@ def test_later_sinks_are_granted(roles):
     assert roles.is_refused(roles.pipeline, "insert into ratchet.roles values ('other', true)")
 
 
+@pytest.mark.all
 def test_an_administrators_changes_stay(roles):
     migrate(roles.url(roles.owner), [LINE], reader_role=roles.reader)
     administer(roles, "revoke select on totals from {0}; grant select on ratchet.chunks to {0}")
@@ -47,6 +49,7 @@ def test_an_administrators_changes_stay(roles):
     assert not roles.is_refused(roles.reader, "select from ratchet.chunks, archive.rows")
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("removal", ["revoke usage on schema ratchet from {}", "drop owned by {0}; drop role {0}"])
 def test_a_removed_role_is_forgotten(roles, removal):
     owner, messages = roles.url(roles.owner), []

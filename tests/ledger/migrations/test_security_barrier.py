@@ -25,7 +25,7 @@ def observed(box, view="sales"):
     return sorted(values)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("grant", ["select on sales to public", "select (v) on sales to pg_monitor"])
 def test_barrier(postgres, grant):
     with Runs(declare("v int"), postgres.ledger_url, setup=NOTICE) as box:

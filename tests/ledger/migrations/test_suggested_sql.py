@@ -12,6 +12,7 @@ from ratchet.operate.migrate import migrate
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("existing", "renamed"),
     [("other int", {}), ('"userId" bigint', {}), ('"userId" int not null', {}), ('"group" int', {"userId": "group"})],

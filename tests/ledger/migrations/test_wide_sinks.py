@@ -16,8 +16,7 @@ def wide(count, kind=Append, prefix="c"):
     return Pipeline(name="p", source=Topic("p", key="id int", value=Json(columns)), sinks=[sink])
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("kind", [Append, Upsert])
 def test_the_error_states_how_many_columns_fit(ledger_url, kind):
     (error,) = SpecErrors([]).of(wide(1_601, kind))

@@ -118,6 +118,7 @@ def test_destinations_get_the_commits_from_before_the_migration(sandbox):
     assert sorted((check.checked, check.faults, check.unchecked) for check in checks) == [(3, (), ()), (4, (), ())]
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("has_schema", [True, False])
 def test_change_events_with_the_old_types_are_replayed(sandbox, has_schema):
     def mirror(types):

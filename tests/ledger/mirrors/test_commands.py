@@ -37,6 +37,7 @@ def ratchet(table, monkeypatch):
     return run
 
 
+@pytest.mark.all
 def test_verify_fails_for_a_certain_difference(table, ratchet):
     assert "skip  source changes: 0 checked" in ratchet("verify")
     table.box.commit(table.snapshot({1: 1, 2: 2}))
@@ -53,6 +54,7 @@ def test_verify_fails_for_a_certain_difference(table, ratchet):
     assert "FAULT source changes" in output and all(each in output and each in status for each in differences)
 
 
+@pytest.mark.all
 def test_verify_fails_for_an_accepted_change_until_a_snapshot(table, ratchet):
     table.box.commit([table.event("c", 1, 2**40), table.event("c", 2, 2)])
     checks = ratchet("verify", status=3).partition("Not checked:")[0]
@@ -61,6 +63,7 @@ def test_verify_fails_for_an_accepted_change_until_a_snapshot(table, ratchet):
     assert "ok    source changes: 1 checked" in ratchet("verify")
 
 
+@pytest.mark.all
 def test_status_names_the_release_that_ends_a_reload(table, ratchet):
     table.box.commit(table.snapshot({1: 1}))
     table.box.commit([table.event("t"), table.event("c", 2, 2)])

@@ -45,8 +45,7 @@ def sandbox(postgres):
         yield lambda spec: stack.enter_context(Sandbox(spec, postgres.ledger_url))
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("transform", "commits"),
     [

@@ -138,8 +138,7 @@ class Operator:
             assert not self.faults()
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("seed", range(4))
 def test_mirror_has_the_loaded_changes(postgres, seed):
     generator = random.Random(seed)
@@ -155,6 +154,7 @@ def test_mirror_has_the_loaded_changes(postgres, seed):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("remedy", ["replay", "snapshot"])
 def test_voided_changes_fail_verify_until_they_are_made_up_for(postgres, remedy):
     with Sandbox(spec_of(2), postgres.ledger_url) as box:

@@ -33,6 +33,7 @@ def certainties(table, *records):
     return [each.is_certain for each in table.differences()]
 
 
+@pytest.mark.all
 def test_update_with_nul_is_loaded_by_following_the_advice(table, ratchet, monkeypatch):
     monkeypatch.setattr("ratchet.commands.dlq.ledger_of_environment", lambda: nullcontext(table.box._ledger))
     table.box.commit([table.event("c", 1, "a"), table.event("u", 1, "a\0"), table.event("c", 2, "b")])
@@ -50,7 +51,7 @@ def test_update_with_nul_is_loaded_by_following_the_advice(table, ratchet, monke
     assert table.causes() == [] and table.values() == {1: "a\ufffd", 2: "b"} and table.box.verify() == []
 
 
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("kind", "schema", "key"),
     [
@@ -78,6 +79,7 @@ def test_missing_row_may_have_been_deleted_since(table):
     assert certainties(table, *table.snapshot({2: "\0", 3: "c"})[:1]) == [True]
 
 
+@pytest.mark.all
 def test_letters_beyond_the_examined_ones_are_not_forgotten(table, monkeypatch):
     monkeypatch.setattr(rejected, "_EXAMINED", 1)
     table.box.commit([table.event("c", 1, "\0")])

@@ -271,7 +271,7 @@ def test_new_key_does_not_inherit_from_a_deleted_row(sandbox):
         run(box.spec, [change("c", 1, body="big"), *records])
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("split", [1, 2])
 def test_replay_that_leaves_a_value_unknown_is_refused(sandbox, split):
     box, records = sandbox(spec_of()), [change("c", 1, "paid", body="big"), change("u", 1)]

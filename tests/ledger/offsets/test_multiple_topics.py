@@ -259,6 +259,7 @@ def test_invalid_offsets_name_their_topic(ledger, begin_at, why):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("how", ["removed", "deleted"])
 def test_deleted_topic_blocks_until_it_is_removed(ledger, how):
     of = Cluster(PATTERN, {"eu": log("a", 10), "us": log("b", 6)})

@@ -180,7 +180,7 @@ def test_truncation_below_the_next_generation(moving, more):
     is_exact(moving, topic)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I3")
 @pytest.mark.parametrize("at", [2, 9], ids=["of what is planned", "of what is not"])
 def test_loss_requires_repartitioning_again(moving, at):

@@ -48,6 +48,7 @@ def test_berlin_periods_close_at_local_midnight(postgres, every):
         assert (restatement["restated"], restatement["restated_periods"]) == (event["closed"], [f"2025-{name}"])
 
 
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("zone", "advice", "end", "day"),
     [
@@ -70,6 +71,7 @@ def test_error_can_be_followed_without_a_migration(postgres, zone, advice, end, 
         assert shop.ids() == [1, 3]
 
 
+@pytest.mark.all
 def test_overdue_metric_covers_every_stage(postgres):
     def overdue_hours():
         with Poller(shop.url, None) as poller:

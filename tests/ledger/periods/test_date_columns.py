@@ -20,7 +20,7 @@ def by_date(zone, every="day", value=Json, **changes):
     return pipeline(timezone=zone, close=Periods("d", every=every, lateness=timedelta(0)), **fields | changes)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("zone", ["America/Chicago", "Pacific/Kiritimati"])
 def test_days_close_and_are_restated(postgres, zone):
     midnight = datetime(2026, 3, 2, tzinfo=ZoneInfo(zone))

@@ -51,6 +51,7 @@ def copied(postgres, lake):
         yield shop
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("how", [How.ON, How.ANEW])
 def test_detached_totals_are_listed_and_then_restated(postgres, how):
     table = Table("hourly", database="warehouse")

@@ -75,6 +75,7 @@ def test_first_restates_only_the_duplicates_that_gain_or_lose_a_key(load):
     assert restated(shop) == [1, 14]
 
 
+@pytest.mark.all
 def test_pending_restatement_is_named_in_a_longer_calendar(load):
     shop = load()
     shop.replay(1)
@@ -82,6 +83,7 @@ def test_pending_restatement_is_named_in_a_longer_calendar(load):
     assert restated(shop) == [1]
 
 
+@pytest.mark.all
 def test_destination_that_missed_a_replay(load, tmp_path):
     lake = Files(str(tmp_path))
     shop = load(sinks=[Append("sales", columns=COLUMNS, to=lake)])
@@ -92,6 +94,7 @@ def test_destination_that_missed_a_replay(load, tmp_path):
     assert restated(shop) == [4, 10]
 
 
+@pytest.mark.all
 def test_restore_names_periods_that_only_lost_commits_had(load):
     shop = load()
     with shop.lost_in_a_restore():

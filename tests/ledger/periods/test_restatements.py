@@ -32,7 +32,7 @@ def ask_late(shop):
     return release.ask(shop._ledger, shop.spec, None, None, "", *AUDIT, late=True)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_only_a_late_release_admits_late_records_and_a_replay_keeps_them(shop):
     shop.commit([sale(3, 9.99), {"id": "broken"}, sale(4, 10)])
     shop.release(2)
@@ -110,6 +110,7 @@ def test_deduplicated_totals_of_a_private_pipeline(postgres):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("is_rebuilt", [False, True])
 def test_recomputed_totals_are_restated_once_their_destination_has_them(postgres, tmp_path, is_rebuilt):
     unique = First("sales", key="id int", columns="at timestamp not null")
@@ -219,6 +220,7 @@ def test_commands(shop, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("is_relaxed", [True, False])
 def test_recompute_if_limits_change_before_a_late_release(postgres, is_relaxed):
     spec = pipeline(sinks=pipeline().sinks[:1], on_bad_row="dead_letter")

@@ -38,6 +38,7 @@ def test_reopened_periods_are_restated_at_once_and_when_they_close_again(shop):
     assert restated == [span(10, 11), span(11, 12), None]
 
 
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("has_uid", [True, False], ids=["current", "earlier release"])
 def test_lost_late_release_is_restated_once(shop, has_uid):
     shop.commit([sale(3, 9)])

@@ -43,8 +43,7 @@ def restored(shop, file):
             assert shop.verify() == []
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize(
     "command", [DOCUMENTED, 'pg_dump -Fc -f ratchet.dump "$OWNER_URL"'], ids=["documented", "plain"]
 )

@@ -16,7 +16,7 @@ from .shop import SINKS, order
 slow = pytest.mark.slow
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_every_event(shop):
     reader = CursorReader()
     with shop.connect_reader() as conn:

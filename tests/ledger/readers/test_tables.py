@@ -64,7 +64,7 @@ def test_invalid_index(index):
             declare(indexes=[index])
 
 
-@slow
+@pytest.mark.all
 def test_primary_key_becomes_nullable(sandbox, null_keys):
     box, nullable = sandbox(latest()), spec_of(latest("id bigint"), columns="id bigint, note string")
     box.commit(records(1))

@@ -87,7 +87,8 @@ def test_run_tab_keeps_the_figures_of_the_note(late):
     assert figures[0] == "lines: 2 rows changed, by sold_at: 2025-03-11." and figures == list(lines[1:4])
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("requested", [Period(day(11), day(14)), None])
 def test_no_warning_about_a_sibling_runs_date(late, requested):
     created = datetime.now(UTC)

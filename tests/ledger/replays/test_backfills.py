@@ -92,7 +92,7 @@ def loaded(postgres):
         yield load
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_backfill_replays_and_loads_its_period(loaded):
     box = loaded([1], [2, 3], [3], [4, 2], [5])
     box._append(records(2))
@@ -211,8 +211,9 @@ def test_replay_batch_precedes_new_records(loaded):
     assert box.complete(box.runner("replay_1", 1))[0] and box.values() == [1, 2, 3]
 
 
-@pytest.mark.parametrize("large,started", [(2, [1, 2]), (3, [1])])
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
+@pytest.mark.parametrize("large,started", [(2, [1, 2]), (3, [1])])
 def test_two_large_replays_run_at_once(loaded, monkeypatch, large, started):
     monkeypatch.setattr(replays, "LARGE_RECORDS", large)
     box = loaded([1, 1], [1, 2], [1, 3])

@@ -82,8 +82,7 @@ def test_date_column(columns, expected):
     assert (column and column.name) == expected
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("path", ["staged", "hidden", "background", "failed background", "sampled"])
 def test_report_equals_a_comparison_of_the_tables(load, monkeypatch, path):
     monkeypatch.setattr(hidden, "MIN_RECORDS", 100 if path == "staged" else 1)

@@ -17,7 +17,7 @@ def transform(rows: pa.Table) -> dict[str, pa.Table]:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_corrected_transactions_across_versions(postgres, tmp_path, monkeypatch):
     def version(name, source=""):
         (tmp_path / f"{name}.py").write_text(source + WITHOUT_SPARK)

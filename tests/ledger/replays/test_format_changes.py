@@ -171,7 +171,8 @@ def test_a_dead_letter_keeps_its_renamed_field(loaded, declare, encode, row, act
     assert box.verify() == []
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("is_replayed", [False, True])
 def test_a_late_payment_keeps_its_amount(loaded, is_replayed):
     def spec(field):

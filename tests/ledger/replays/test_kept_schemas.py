@@ -163,7 +163,7 @@ def test_every_format_is_replayed_from_kept_records(loaded, name):
     assert contents() == before and box.verify() == []
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_each_transaction_keeps_its_meaning_of_an_id(loaded, registry):
     box = loaded(declare(AVRO), VALUE)
     box.commit([VALUE])
@@ -177,7 +177,7 @@ def test_each_transaction_keeps_its_meaning_of_an_id(loaded, registry):
     assert box.query("select txid from ratchet.kept_schema_ids order by 1") == [{"txid": 2}, {"txid": 3}]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_unknown_id_is_looked_up_again_only_by_a_release(loaded, registry):
     box = loaded(declare(AVRO), VALUE, framed(9, BA, {"a": 3, "b": 4}))
     for registry.schemas in (None, {"9": avro(AB)}):

@@ -59,7 +59,7 @@ def test_conflict_with_a_later_commit_is_refused(ledger, log):
     is_whole(ledger, first, second)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("key", ["x", None])
 def test_losing_a_separating_deletion_is_refused(ledger, log, key):
     for run, at, gone in (("a", (0, 3), False), ("b", (0, 14), True), ("c", (1, 25), False)):
@@ -76,6 +76,7 @@ def test_losing_a_separating_deletion_is_refused(ledger, log, key):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("revised", "position", "key", "offset"), [("c", (1, 25), "x", 3), ("b", (0, 14), "y", 14)], ids=["key", "deletion"]
 )

@@ -114,6 +114,7 @@ def test_ended_run_commits_nothing_more(box):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("is_vacuumed", [False, True])
 def test_summarizes_replayed_rows_without_waiting_for_a_vacuum(box, monkeypatch, is_vacuumed):
     monkeypatch.setattr("ratchet.operate.runs.runner._SUMMARIZE_COMMITS", 3)

@@ -261,7 +261,8 @@ def test_an_intended_change_is_replayed(loaded, before, after, record, ids):
     assert column(box, "id") == ids
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("stored", "added", "transform"),
     [("", "w int", None), (", v int", "w string", None), ("", "w string", f"{__name__}:unchanged")],
@@ -276,7 +277,7 @@ def test_an_added_column_can_be_unrelated_to_a_removed_one(loaded, stored, added
     assert column(box, "w") == [None, records[1]["w"]]
 
 
-@slow
+@pytest.mark.all
 @pytest.mark.parametrize(("stored", "transform"), [("price", None), ("amount", f"{__name__}:to_amount")])
 def test_an_added_column_cannot_replace_stored_values_with_nulls(loaded, stored, transform):
     before = shop(Json("id int, price int"), f"id int, {stored} int", transform=transform)

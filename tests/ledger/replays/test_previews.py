@@ -148,7 +148,7 @@ def baskets(postgres):
         yield load
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_late_record_changes_only_its_own_date(baskets):
     box = baskets()
     box.rule = double
@@ -173,8 +173,7 @@ def test_rule_for_one_date_changes_no_other(baskets):
     assert box.check(2, 4) == "lines: no rows would change\ndaily: no rows would change"
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("seed", range(4))
 def test_random_changes_to_every_kind_of_sink(baskets, null_keys, seed):
     box, rng = baskets(SINKS), random.Random(seed)
@@ -231,7 +230,8 @@ def test_accepted_gap_is_filled_only_by_a_stale_replay(baskets):
     assert "daily: no rows would change" in box.check(2, 4)
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("cause", ["time", "failure"])
 def test_partial_preview_shows_differences(baskets, cause):
     def reprocess(works, take):

@@ -14,7 +14,7 @@ from ..staging import SPEC, committed, prepare, start
 OTHER = SPEC.model_copy(update={"gates": [MaxDeadLetters(0.5)]})
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_summary_uses_the_newest_revision(ledger, log):
     log.stable = {0: 500, 1: 500}
     for run in "abc":

@@ -27,7 +27,7 @@ def replay_notices(ledger) -> list[str]:
     return [line.strip() for line in format_status(status(ledger, "line")) if "the replay of" in line]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_compaction_gives_up_a_queued_replay(ledger, log):
     many(ledger, log, 2)
     ask(ledger, ONE, 1, 2)
@@ -55,7 +55,7 @@ def test_compaction_gives_up_a_queued_replay(ledger, log):
     assert said[1].startswith("given up: line: transaction 2 is older than the spec's keep_deltas")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_idle_run_reports_given_up_replays(ledger, log):
     many(ledger, log, 1)
     ask(ledger, ONE, 1, 1)
@@ -71,8 +71,7 @@ def test_idle_run_reports_given_up_replays(ledger, log):
 NEWER = ONE.model_copy(update={"gates": [MaxDeadLetters(0.5)]})
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("how", ["a run", "a clear", "a run that another one adopts"])
 def test_replay_with_other_code_is_reported(ledger, log, how):
     """Amid a deploy a worker may have the old code still; which of two is the newer nobody can tell."""

@@ -122,7 +122,7 @@ def test_release(box):
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("bulk_rows", [1, 100])
 def test_new_rows_omit_duplicates(box, monkeypatch, bulk_rows):
     monkeypatch.setattr(bulk_merge, "MIN_ROWS", bulk_rows)

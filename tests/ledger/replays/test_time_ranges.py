@@ -40,7 +40,7 @@ def stored(ledger):
         return {row.txid: (row.earliest, row.latest) for row in conn.execute(select(schema.time_ranges))}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_periods_select_transactions(postgres):
     with Sandbox(PLAIN, postgres.ledger_url) as box:
         box.commit([Record({"a": 1}, timestamp=day(3)), Record("broken", timestamp=day(2))])
@@ -109,7 +109,7 @@ def upgrade(conn, revision):
     command.upgrade(config, revision)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("by_superuser", [False, pytest.param(True, marks=pytest.mark.all)])
 def test_upgrade_needs_no_role_options(roles, by_superuser):
     with Ledger(roles.url(roles.owner)) as ledger, ledger.unchecked().begin() as conn:

@@ -65,7 +65,7 @@ def test_settings_are_checked_and_not_hashed():
         spec_of(ROWS, ledger_owner="owner")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_prunes_by_age_in_bounded_steps(sandbox, monkeypatch):
     monkeypatch.setattr(auto_prune, "MAX_BATCHES", 1)
     box = sandbox(ROWS, keep_deltas=timedelta(0))

@@ -10,7 +10,7 @@ from tests.participants.recording import Recording, recorded
 from .sandbox import COLUMNS, records
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_from_here_delivers_a_concurrent_commit(sandbox, tmp_path, monkeypatch):
     def restart_and_commit(*arguments):
         monkeypatch.undo()

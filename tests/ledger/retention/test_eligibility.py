@@ -58,7 +58,8 @@ def test_advice_avoids_what_cannot_be_replayed(open_shop):
     shop.run(*commands(shop.run("void shop 1 --reason x", 1)))
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("reason", [Reason.MERGED, Reason.NOT_REVISABLE])
 def test_nothing_is_recommended_if_nothing_is_possible(open_shop, reason):
     shop = open_shop(TOTALS, **({"keep_deltas": timedelta(0)} if reason is Reason.MERGED else COMMITTER))

@@ -128,7 +128,8 @@ def test_replay_that_is_requested_during_expiry(open_shop):
     assert "deleted 1 kept record " in maintain(shop) and kept(shop) == [2, 3]
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("sink", [PLAIN, TOTALS], ids=["append", "keyed"])
 @pytest.mark.parametrize(("before", "after"), [(WEEK, None), (None, "forever")], ids=["kept", "to copy"])
 def test_compaction_and_pruning_wait(open_shop, sink, before, after):

@@ -20,7 +20,7 @@ def ignore(batch):
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_drop_counts_rows_and_waits_for_publication(sandbox, tmp_path):
     phases = TwoPhase(RENAMED_FILES, str(tmp_path))
     box = sandbox(

@@ -11,7 +11,7 @@ from ratchet.operate.delivery.destinations import How
 from .sandbox import COLUMNS, ids_in, records, undelivered
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("keyed", [True, pytest.param(False, marks=pytest.mark.all)])
 def test_attach_refuses_to_skip_a_pruned_replay(sandbox, tmp_path, keyed):
     lake = DeltaLake(str(tmp_path))

@@ -54,7 +54,7 @@ def test_an_erasure_waits_for_the_publication(damaged):
     assert (ids_in(lake), box.verify()) == ([1, 2, 3], [])
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_a_repair_calls_no_committer(damaged):
     box, lake = damaged(Accumulate("totals", key="id bigint", count="n"), kind=DeltaLake, **COMMITTER)

@@ -82,7 +82,7 @@ def open_shop(sandbox, monkeypatch):
     return lambda *sinks, **options: Shop(sandbox(*sinks, **options), monkeypatch)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_dates_select_preview_and_cancel(open_shop):
     shop = open_shop(PLAIN, timezone="Europe/Berlin")
     day = "replay shop --from-time '3 March 2024' --to-time 2024-03-03"
@@ -123,7 +123,7 @@ def test_a_new_sink_is_reported_until_it_is_filled(open_shop):
     assert "--stale" not in shop.run("migrate shop") + shop.run("verify shop")
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_given_up_replay_alerts_until_dismissed(open_shop):
     shop = open_shop(PLAIN, max_failures=1)
     shop.edit(gates=[MaxDeadLetters(0.5)])

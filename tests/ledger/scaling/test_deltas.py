@@ -20,7 +20,7 @@ SINKS = {
 }
 
 
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("analyze", [pytest.param(False, marks=pytest.mark.all), True], ids=["guessed", "analyzed"])
 @pytest.mark.parametrize("deletes", [False, True], ids=["kept", "deleted"])
 @pytest.mark.parametrize("sink", SINKS)
@@ -42,8 +42,7 @@ def test_rows_read_do_not_grow_with_deltas(ledger_url, sink, deletes, analyze):
         line.check()
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("analyze", [False, True], ids=["guessed", "analyzed"])
 @pytest.mark.parametrize("sink", ["sums", "first"])
 def test_later_replays_do_not_reread_the_history(ledger_url, monkeypatch, sink, analyze):

@@ -56,7 +56,7 @@ def aged(request, ledger, log):
     return ledger
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all
 def test_steps_read_few_rows_of_a_long_history(aged, log):
     def few(step):
         with looked_at(aged) as seen:

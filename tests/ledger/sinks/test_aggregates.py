@@ -213,7 +213,8 @@ def test_damage_is_reported_and_repaired(sandbox):
     assert len(check(box, sink)) == 8 and box.verify() == []
 
 
-@slow
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("damage", ["changed", "with the totals"])
 def test_repair_of_the_parent(sandbox, damage):
     sink = totals(**ALL)

@@ -150,7 +150,7 @@ def test_a_dump_of_a_view_has_no_rows(whole):
     assert "CREATE VIEW public.rows" in view and "COPY" not in view
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_pipeline_continues_from_a_restored_dump(whole, log, said):
     log.stable = {p: until + 10 for p, until in log.stable.items()}
     open_ = start(whole, SPEC, log, "moved")

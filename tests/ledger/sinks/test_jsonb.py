@@ -67,7 +67,7 @@ def test_limits_match_postgresql(conn):
         assert ours(text) == of_postgresql(conn, text) is not None, text[:40]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_generated_documents_match_postgresql(conn):
     rng = random.Random(SEED)
     sent = 0

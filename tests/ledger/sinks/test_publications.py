@@ -73,7 +73,7 @@ def test_every_table_works_when_published(sandbox, monkeypatch):
     assert stages and box.ids("sales.plain") == box.ids("latest") == box.ids("firsts") == [1, 3, 4]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_deleting_commands_work_when_published(sandbox):
     box = sandbox(latest(), Append("plain", columns=COLUMNS), setup=PUBLISH, keep_deltas=timedelta(0))
     for number in (1, 2, 1, 3):
@@ -108,6 +108,7 @@ def test_migrate_sets_only_missing_identities(sandbox, chosen, expected):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("partitions", ["", "partition by list (id); create table rest partition of own default"])
 def test_doctor_names_the_remedies(sandbox, partitions):
     box = sandbox(latest(), Append("own", columns=COLUMNS, existing=True), setup=OWN + partitions)

@@ -104,7 +104,7 @@ def test_totals_equal_a_group_by(sandbox, null_keys, monkeypatch, parent, bulk):
     assert box.verify() == []
 
 
-@slow
+@pytest.mark.all
 def test_null_sums_and_empty_groups(sandbox):
     box = sandbox(spec(totals(to=COPY), totals("whole", key=None, to=Table("whole_copy", database="other"))))
     box.commit([sale("a", "x", 4), sale("b", "x", None), sale("c", "y", 1)])

@@ -13,7 +13,7 @@ from ratchet.values.arrow import arrow_schema
 from ..staging import Log, a_try, start
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_sinks_share_a_buffer_limit(ledger_url, monkeypatch):
     monkeypatch.setattr("ratchet.sinks.writer.BUFFER_BYTES", 100_000)
     sinks = [Append(f"rows_{number}", columns="a string") for number in range(8)]

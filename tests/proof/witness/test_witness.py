@@ -220,7 +220,7 @@ WRONG = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("name", ["orders", "events", "accounts"])
 def test_whatever_is_wrong_is_found_and_named(name, ledger_url):
     tables = Tables(ledger_url, name)

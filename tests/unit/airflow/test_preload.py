@@ -92,6 +92,7 @@ def test_the_installed_plugin_preloads_only_what_a_process_forks(tmp_path: Path,
     assert said(tmp_path, f"{setup}\nimport ratchet.airflow.plugin\nprint(json.dumps({modules}))") == expected
 
 
+@pytest.mark.all
 def test_a_task_whose_worker_is_no_fork_of_the_scheduler_preloads_nothing(tmp_path: Path):
     script = """
 import multiprocessing

@@ -53,7 +53,7 @@ def test_every_pipeline_is_backfilled_by_local_day(kind):
     assert periods(pipeline, at(day, "UTC"), at(date(2025, 3, 31), "UTC", DAY_END)) == days(day, 3, BERLIN)
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("zone", [*ZONES, "America/Santiago"])
 def test_the_form_selects_the_same_days_in_every_browser(zone):
     pipeline = spec("a", timezone=zone)

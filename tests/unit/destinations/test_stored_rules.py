@@ -19,7 +19,7 @@ for stored in (
 """
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_new_process_restores_the_rules_of_every_package():
     done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=False)
     assert done.stdout.split() == ["RecordKey", "TruncatedNumber", "OutputValues", "NotNull", "PostgresValues"]

@@ -193,7 +193,7 @@ def test_the_archive_follows_imports_and_leaves_airflow_out(write):
         contents_for(specs, ["typo"])
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_the_archive_has_ratchet_and_the_projects_code(write, tmp_path):
     write({"dags/ratchet_pipelines/a.py": spec("a")})
     load_pipelines()

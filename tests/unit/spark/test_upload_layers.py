@@ -65,8 +65,7 @@ def test_extras_and_imported_parts_of_namespaces_are_packed(project):
     assert not {"deltalake", "unused"} & names
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("is_installed", [False, True])
 def test_credentials_are_not_packed(project, is_installed):
     marker = "-----BEGIN PRIVATE KEY-----"

@@ -10,8 +10,8 @@ from tests.ledger.destinations.spark_log import compact_like_spark
 pytestmark = pytest.mark.parametrize("home", ["delta"], indirect=True)
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("mode", ["into", pytest.param("to", marks=pytest.mark.all)])
-@pytest.mark.slow
 def test_every_type(bare, log, home, mode):
     pipeline = FilteredPipeline(bare, log, home, mode=mode).migrate()
     pipeline.run(inserted)
@@ -20,7 +20,7 @@ def test_every_type(bare, log, home, mode):
     assert {"a", "s", "day", "ts", "document", "unset", "_txid"} <= {*still_skipped}
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_every_type_after_a_merge(bare, log, home):
     pipeline = FilteredPipeline(bare, log, home, mode="upsert").migrate()
     pipeline.run(inserted)

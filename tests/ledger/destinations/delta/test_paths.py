@@ -86,7 +86,7 @@ def test_direct_replay(direct, where):
     direct.assert_exact()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_update_and_delete(keyed):
     for run, change in enumerate([row("x0", 2, b="Zoë"), row("y1", 2, gone=True), row("x2", 2, b="🙂")]):
         compact_like_spark(keyed.place.to.name)
@@ -231,9 +231,9 @@ def test_replay_removes_compacted_duplicates(direct, where):
     direct.assert_exact()
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("value", ["a~b", pytest.param("~" * 200, marks=pytest.mark.all, id="long")])
 @in_directory
-@pytest.mark.slow
 def test_compaction_of_a_direct_tilde_partition(bare, log, where, value):
     pipeline = DirectPipeline(bare, log, DeltaHome(where), options={"partition_by": "b"}).migrate()
     pipeline.run(lambda partition, offset: [{"a": offset, "b": value}])

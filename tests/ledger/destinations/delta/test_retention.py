@@ -19,8 +19,7 @@ from tests.ledger.destinations.upkeep import doctor_warnings, homes
 in_delta = homes("delta")
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("mode", "properties", "is_kept"),
     [
@@ -60,7 +59,7 @@ def test_claiming_and_rebuilding_a_table_keep_its_log(bare, log, home):
     assert all(path.exists() for path in commits)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("mode", ["to", "into"])
 @in_delta
 def test_checkpoints_list_removed_files_for_the_whole_retention(postgres, home, mode):
@@ -74,7 +73,7 @@ def test_checkpoints_list_removed_files_for_the_whole_retention(postgres, home, 
     assert home.where.delta().metadata().configuration[FILE_RETENTION] == "interval 14 days"
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize(
     ("mode", "name", "value", "problem"),
     [

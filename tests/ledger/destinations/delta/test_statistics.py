@@ -33,7 +33,7 @@ def assert_filters_find(table, rows: int) -> None:
         assert count_where(table, f"{name} = cast('{value:f}' as {TYPES[name]})") == rows, name
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("release", [later("current"), "0.1"])
 @pytest.mark.parametrize("more_decimals", [0, later(32)])
 def test_filters_find_long_decimals(bare, log, tmp_path, monkeypatch, release, more_decimals):

@@ -30,7 +30,7 @@ def stored(where) -> list:
     return where.delta().to_pyarrow_table()["ts"].to_pylist()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 def test_a_deletion_keeps_other_keys(bare, log, where):
     pipeline = compacted(bare, log, where, "upsert", "timestamp", LAST_TIMESTAMP)
     pipeline.run(lambda partition, offset: [] if partition else [{"a": 0, "_deleted": True}])

@@ -163,8 +163,7 @@ def test_a_kill_after_each_step(pipeline, home):
     assert len(home.where.delta().file_uris()) == 1 and not any(orphan.exists() for orphan in orphans)
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("mode", ["into", "to", "upsert"])
 @in_delta
 def test_every_type_and_added_columns(bare, log, home, mode):

@@ -146,8 +146,7 @@ def test_last_copy_is_kept_and_the_pipeline_halts(pipeline: DirectPipeline, loss
     assert (halted.state, halted.epoch) == (State.PREPARED, 1) and halted.halted_at is not None
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 def test_old_files_at_risk_of_cleanup_are_redone(pipeline: DirectPipeline):
     young = pipeline.prepare()
     age(pipeline, 23)
@@ -161,7 +160,7 @@ def test_old_files_at_risk_of_cleanup_are_redone(pipeline: DirectPipeline):
             pipeline.commit(old)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @in_delta
 def test_old_files_commit_if_they_are_the_last_copy(pipeline: DirectPipeline):
     begun = pipeline.prepare()
@@ -172,7 +171,7 @@ def test_old_files_commit_if_they_are_the_last_copy(pipeline: DirectPipeline):
     pipeline.assert_exact()
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @in_delta
 def test_outage_keeps_votes_and_is_no_failure(pipeline: DirectPipeline):
     begun = pipeline.prepare()
@@ -187,7 +186,7 @@ def test_outage_keeps_votes_and_is_no_failure(pipeline: DirectPipeline):
     assert pipeline.commit(pipeline.begin()).txids == (1,)
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.parametrize("home", ["files", "delta"], indirect=True)
 def test_unmounted_disk_is_an_outage(pipeline: DirectPipeline, tmp_path):
     begun, place = pipeline.prepare(), pipeline.home.where.name
@@ -237,8 +236,7 @@ def test_attach_leaves_an_operators_pause(pipeline: DirectPipeline):
     assert (pipeline.line.pause.txid, pipeline.line.pause.reason) == (5, "an audit")
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 def test_loss_can_be_accepted_but_not_rebuilt(pipeline: DirectPipeline):
     pipeline.run()
     prepare_and_lose(pipeline, decide=True)
@@ -347,8 +345,8 @@ def test_sweep_spares_files_of_other_pipelines(pipeline: DirectPipeline):
     assert pipeline.commit(begun).txids == (1,)
 
 
+@pytest.mark.all
 @on_disk
-@pytest.mark.slow
 def test_directory_without_a_log_can_be_attached(pipeline: DirectPipeline):
     pipeline.run()
     shutil.rmtree(Path(pipeline.home.where.name, "_ratchet"))
@@ -360,8 +358,8 @@ def test_directory_without_a_log_can_be_attached(pipeline: DirectPipeline):
     pipeline.assert_exact()
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("home", ["files", pytest.param("files-s3", marks=pytest.mark.all)], indirect=True)
-@pytest.mark.slow
 def test_staging_is_swept_only_for_finished_epochs(pipeline: DirectPipeline):
     def staged() -> set[str]:
         return {name.partition("/staging/")[2][0] for name in pipeline.home.stored() if "/staging/" in name}

@@ -79,8 +79,8 @@ def test_validation_warns_of_tiny_files():
     assert not [*warnings_of(spec_of(sink, runs=Arrivals(min_records=100_000))), *warnings_of(spec_of(sink))]
 
 
+@pytest.mark.all
 @on_disk
-@pytest.mark.slow
 def test_location_is_fixed_by_the_first_commit(pipeline: DirectPipeline, tmp_path):
     moved = replace(pipeline, home=DeltaHome(Where(str(tmp_path / "other"))))
     in_postgresql = pipeline.spec.model_copy(update={"sinks": [Append("rows", columns="a bigint")]})
@@ -97,8 +97,8 @@ def test_location_is_fixed_by_the_first_commit(pipeline: DirectPipeline, tmp_pat
     pipeline.assert_exact()
 
 
+@pytest.mark.all
 @on_disk
-@pytest.mark.slow
 def test_commands_name_the_location_of_the_rows(pipeline: DirectPipeline):
     pipeline.run()
     ledger, spec = pipeline.ledger, pipeline.spec
@@ -116,8 +116,8 @@ def test_commands_name_the_location_of_the_rows(pipeline: DirectPipeline):
     assert drop(ledger, "line", "a test", "me").left == (pipeline.address,) and len(pipeline.rows()) == 20
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("home", ["files", pytest.param("files-s3", marks=pytest.mark.all)], indirect=True)
-@pytest.mark.slow
 def test_only_committed_files_are_listed(pipeline: DirectPipeline):
     pipeline.run()
     pipeline.run()

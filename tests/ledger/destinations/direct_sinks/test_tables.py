@@ -72,6 +72,7 @@ def test_replay_during_compaction_keeps_no_old_row(pipeline: DirectPipeline, mon
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @in_lakes
 def test_a_replay_keeps_rows_that_users_inserted(pipeline: DirectPipeline):
     pipeline.run()
@@ -99,6 +100,7 @@ def test_replay_finds_rows_without_statistics(pipeline: DirectPipeline):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @in_iceberg
 @pytest.mark.parametrize(
     ("change", "problem"), [(repartition, "partitioning was changed"), (drop_and_add, "was dropped")]
@@ -114,6 +116,7 @@ def test_outdated_iceberg_layout_is_rewritten(pipeline: DirectPipeline, change, 
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @in_iceberg
 @pytest.mark.parametrize("change", [repartition, drop_and_add])
 def test_layout_change_fails_the_commit(pipeline: DirectPipeline, monkeypatch, change):
@@ -207,8 +210,7 @@ def test_append_only_table_refuses_a_replay_early(pipeline: DirectPipeline):
     pipeline.assert_exact()
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @in_lakes
 def test_statistics_never_hide_a_row_from_a_filter(bare, log, home):
     log.stable = {0: 12, 1: 12}

@@ -32,6 +32,7 @@ def vote_in_parts(pipeline: DirectPipeline, work, parts: list[list[dict]], lette
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("seed", range(4))
 def test_vote_checks_positions_of_shuffled_rows(pipeline: DirectPipeline, monkeypatch, seed):
     monkeypatch.setattr("ratchet.sinks.writer.BUFFER_ROWS", 1 + 2 * seed)

@@ -134,8 +134,7 @@ def test_a_late_publisher_changes_nothing(pipeline: DirectPipeline, monkeypatch,
     pipeline.assert_exact()
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("partition_by", [(), "b"])
 @pytest.mark.parametrize("compacted", [False, True])
 def test_a_replay_replaces_only_its_own_rows(bare, log, home, partition_by, compacted):

@@ -143,6 +143,7 @@ def test_stalled_delivery_changes_nothing(files, then):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("stops", ["before the first", "after the first"])
 @pytest.mark.invariant("I1", "I2", "I7")
 def test_stalled_publisher_shows_no_later_version(files, monkeypatch, stops):

@@ -40,6 +40,7 @@ def keep_properties_of(release: str, iceberg) -> None:
         table.transaction().remove_properties(*newer).commit_transaction()
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("release", RELEASES)
 def test_snapshot_expiry_does_not_hide_a_rollback(iceberg, release):
     iceberg.run("a")
@@ -91,8 +92,8 @@ def test_replays_and_expiry_are_not_rollbacks(in_postgresql):
         assert iceberg.mark().step == 4
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.slow
 def test_rollback_of_a_replay_is_detected(iceberg, release):
     iceberg.run("a")
     before = iceberg.loaded().current_snapshot().snapshot_id
@@ -131,8 +132,8 @@ def keyed_table(ledger, elsewhere, log, path, **options) -> tuple[Keyed, Iceberg
     return Keyed.made(ledger, place, log), IcebergOf(ledger, json.loads(place.by), log, name=place.to.name)
 
 
+@pytest.mark.all
 @pytest.mark.parametrize("updates", [True, pytest.param(False, marks=pytest.mark.all)])
-@pytest.mark.slow
 def test_metadata_of_a_new_table_stays_bounded(bare, elsewhere, log, tmp_path, updates):
     keyed, iceberg = keyed_table(bare, elsewhere, log, tmp_path, partition_by="k")
     keyed.run("first", {0: row("x", 0)})
@@ -156,6 +157,7 @@ def test_owners_metadata_settings_are_kept(iceberg):
     assert settings.items() <= iceberg.loaded().properties.items()
 
 
+@pytest.mark.all
 def test_update_after_partition_evolution(bare, elsewhere, log, tmp_path):
     keyed, iceberg = keyed_table(bare, elsewhere, log, tmp_path)
     keyed.run("a", {number: row(key, number) for number, key in enumerate("uvwxyz")})

@@ -115,6 +115,7 @@ def test_table_of_another_pipeline_is_refused(in_postgresql, made):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("held", "error"),
     [

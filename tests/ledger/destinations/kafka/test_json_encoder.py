@@ -51,7 +51,7 @@ def test_values_and_keys_of_every_type(ledger_url, seed):
     compare(ledger_url, COLUMNS, table, [slice(300), *(slice(at, at + 1 + at % 3) for at in range(0, 300, 13))])
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("column", "kind"), [("v double", np.float64), ("v float", np.float32)])
 def test_floats(ledger_url, column, kind):
     dice, count = np.random.default_rng(5), 10_000

@@ -115,7 +115,7 @@ def rendered(content: Content, key: Column | None = None) -> list[Record]:
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.all
 @pytest.mark.invariant("I1")
 def test_every_type_matches_with_every_key(change: Change, grouped: Change):
     assert list(assembled(change)) == rendered(change)
@@ -133,8 +133,7 @@ def test_rows_and_deletions_of_a_keyed_sink_match(change: Change):
         assert 0 < sum(value is None for value, _, _ in records) < ROWS
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @pytest.mark.parametrize("seed", range(3))
 def test_random_rows_columns_and_layouts_match(ledger_url: str, conn: psycopg.Connection, monkeypatch, seed: int):
     dice = random.Random(seed)

@@ -50,7 +50,7 @@ def test_group_delivers_the_last_state_of_each_key(keyed):
     assert keyed.there() == [("a", 1, 1), ("b", 2, 2), ("c", 3, 3), ("x", 3, 3)] == keyed.state()
 
 
-@pytest.mark.slow(except_first=True)
+@pytest.mark.all(except_first=True)
 @pytest.mark.invariant("I1")
 def test_replays_and_tombstones_delete_keys(keyed):
     keyed.run("a", {0: row("x", 1), 1: row("y", 2), 2: row("z", 3)})

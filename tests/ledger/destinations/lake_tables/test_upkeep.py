@@ -34,6 +34,7 @@ def command(pipeline, ratchet, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @homes("delta", "iceberg", "delta-s3", "iceberg-rest")
 def test_dry_run_upkeep_and_repetition(pipeline, home, command):
     assert "has not been written yet" in command("optimize", "line")[1]
@@ -78,8 +79,7 @@ def test_readers_replay_and_repair_after_upkeep(bare, log, home, mode):
     assert content_faults(pipeline) == []
 
 
-@pytest.mark.slow
-@pytest.mark.all(except_first=True)
+@pytest.mark.all
 @homes("delta", "iceberg")
 def test_erasure_and_rewrite_of_lost_files(pipeline, home, command):
     pipeline.run()
@@ -130,6 +130,7 @@ def test_doctor_reports_a_backlog(pipeline, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize("remedy", ["correct the table", "turn upkeep off"])
 @homes("delta")
 def test_a_failed_task_shows_until_it_is_remedied(pipeline, home, monkeypatch, remedy):

@@ -92,8 +92,9 @@ def test_iceberg_holds_exactly_the_rows_that_pass(candidates, catalog):
     candidates.assert_read_back(catalog.table().sort_by("_offset"), candidates.others(rejected))
 
 
-@pytest.mark.parametrize("kind", [Files, only_in_all(partial(Files, format="csv")), DeltaLake])
 @pytest.mark.slow
+@pytest.mark.all(except_first=True)
+@pytest.mark.parametrize("kind", [Files, only_in_all(partial(Files, format="csv")), DeltaLake])
 def test_partition_values_are_checked_to_the_byte(bare, tmp_path, kind):
     bad, good = ["", NULL_NAME, "x" * 254, "é" * 42 + "xx"], [None, "x" * 253, "é" * 42 + "x", "..", "a/b=%20", " "]
     rows = Candidates(bare, "p string, a int", [{"p": text, "a": 1} for text in bad + good])
@@ -180,6 +181,8 @@ def test_a_date_in_an_array_is_traced_to_its_row():
     assert list(violations) == [(2, "column a has a date outside the years 1 to 9999")]
 
 
+@pytest.mark.slow
+@pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     "constraints",
     [
@@ -189,7 +192,6 @@ def test_a_date_in_an_array_is_traced_to_its_row():
     ],
     ids=["null", "two", "decimal"],
 )
-@pytest.mark.slow
 def test_checks_match_delta_constraints(bare, tmp_path, constraints):
     amounts = [Decimal(0), Decimal("1.000000000000000002")]
     rows = [
