@@ -17,7 +17,7 @@ INTERRUPTED = 130
 
 
 def main(root: Path, checks: Checks, arguments: Sequence[str]) -> int:
-    """Return 0 if every check has passed, which for those that were not selected may be on an older source."""
+    """Return 0 if every check has passed, which for those that were not selected may be on an earlier build."""
     parser = argparse.ArgumentParser(prog="make release-check", description=__doc__)
     parser.add_argument("--checks", default=",".join(checks), help="the checks to run, separated by commas")
     parser.add_argument("--retry", action="store_true", help="repeat what failed, and keep what passed on this version")

@@ -62,8 +62,10 @@ def project_version(root: Path) -> str:
 
 
 def load(root: Path) -> Results:
+    """Return this version's results. Those of another version do not count."""
     stored = json.loads((root / FILE).read_text()) if (root / FILE).exists() else {}
-    return {name: Result(**values) for name, values in stored.items()}
+    version = project_version(root)
+    return {name: Result(**values) for name, values in stored.items() if values["version"] == version}
 
 
 def save(root: Path, results: Results) -> None:

@@ -39,11 +39,11 @@ def run(root: Path, checks: Checks, *, retry: bool = False) -> None:
 
     Only `retry` repeats a failed step. It also keeps what has passed on earlier builds of this version.
     """
-    source, version = source_hash(root), project_version(root)
+    source = source_hash(root)
     for check, steps in checks.items():
         for step in steps:
             previous = recorded(check, steps, load(root)).get(step.name)
-            if previous and previous.source != source and not (retry and previous.version == version):
+            if previous and previous.source != source and not retry:
                 previous = None
             if previous and (previous.passed or (previous.failed and not retry)):
                 continue

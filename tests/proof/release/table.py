@@ -6,8 +6,6 @@ import re
 from collections import Counter
 from pathlib import Path
 
-from packaging.version import Version
-
 from .checks import Checks, Step
 from .results import Result, Results
 
@@ -45,13 +43,8 @@ def render(checks: Checks, results: Results, source: str, version: str) -> str:
 
 def _origin(done: dict[str, list[Result]], source: str, version: str) -> str:
     earlier = [f"`{check}`" for check, steps in done.items() if any(result.source != source for result in steps)]
-    if not earlier:
-        return f"These results are from version {version}."
-    every = [result for steps in done.values() for result in steps]
-    if any(result.source == source for result in every):
-        return f"These results are from version {version}, except that {', '.join(earlier)} ran on an earlier build."
-    newest = max(Version(result.version) for result in every)
-    return f"These results are from version {newest} or builds that preceded it, not from the current source."
+    note = f", and those of {', '.join(earlier)} from an earlier build of it" if earlier else ""
+    return f"These results are from version {version}{note}."
 
 
 def publish(root: Path, table: str) -> None:

@@ -89,9 +89,9 @@ def test_retry_after_a_fix_keeps_this_versions_passed_steps(root):
     assert main(root, checks, []) == 1
     (root / "include/a.py").write_text("2")
     assert main(root, checks, ["--retry"]) == 0 and calls(root) == "abb"
-    assert origin(root) == "version 1.0, except that `one` ran on an earlier build."
+    assert origin(root) == "version 1.0, and those of `one` from an earlier build of it."
     (root / "pyproject.toml").write_text('project.version = "1.1"')
-    assert main(root, checks, ["--retry"]) == 0 and calls(root) == "abba"
+    assert main(root, checks, ["--retry"]) == 0 and calls(root) == "abbab"
 
 
 @pytest.mark.all
@@ -124,10 +124,9 @@ def test_page_says_which_version_was_checked(root):
     assert origin(root) == "version 1.0."
     (root / "include/a.py").write_text("2")
     (root / "pyproject.toml").write_text('project.version = "1.1"')
-    main(root, checks, ["--table"])
-    assert origin(root) == "version 1.0 or builds that preceded it, not from the current source."
-    assert main(root, checks, ["--checks", "two"]) == 0 and calls(root) == "abb"
-    assert origin(root) == "version 1.1, except that `one` ran on an earlier build."
+    assert main(root, checks, ["--checks", "two"]) == 1 and calls(root) == "abb"
+    assert (origin(root), row(root, "one")) == ("version 1.1.", ("", "Not run"))
+    assert main(root, checks, []) == 0 and calls(root) == "abba"
     assert main(root, checks | {"two": [step("b", "echo more")]}, ["--table"]) == 1
 
 
