@@ -58,15 +58,19 @@ class Shaken(Line):
         Where `deferred` it waits in the driver instead, and the second, which is prepared, waits in the triggerer.
         """
         first = self.head() + 1
-        self.publish(360)
         if deferred:
+            # Any job can take the hold, so there must be only one transaction until one has.
             self.hold()
+            self.publish(120)
             self.trigger()
             self.held()
+            self.publish(240)
+            self.trigger()
             until("the second is prepared", lambda: self.states_of(first + 1) == ["PREPARED"], 300)
             self.task(self.claimant(first + 1), "commit", "deferred", 120)
             return
         self.wait_in_spark(True)
+        self.publish(360)
         self.trigger()
         until("a Spark task waits", self.is_waiting_in_spark, 300)
 
