@@ -92,7 +92,7 @@ def preview_branch(payments):
     payments.repository.commit_fee(5)
     dates = "--from-time", "2025-03-03", "--to-time", "2025-03-03"
     output = payments.repository.ratchet(payments.stack, "replay", "payments", *dates, "--dry-run")
-    assert "34 → 85" in output and "68 → 170" in output, output
+    assert "34 → 85" not in output and "68 → 170" in output, output
     payments.check(2, 2, 2)
 
 
@@ -119,7 +119,7 @@ def backfill_in_browser(payments):
         assert submit_backfill(page, march(3), march(3))["dag_run_conf"] is None
     note = payments.note("reused")
     payments.end_backfills()
-    payments.check(5, 5, 2)
+    payments.check(2, 5, 2)
     assert "Backfill of 2025-03-03 00:00 until 2025-03-04 00:00 (UTC): complete" in note
     assert "Kafka timestamps from 2025-03-01 09:00 until 2025-03-03 15:00" in note
     assert changed_sinks(note) == ["payments", "fees"] and "used the same code" not in note
@@ -131,7 +131,9 @@ def backfill_in_browser(payments):
 def clear_old_run(payments):
     payments.api("POST", "/dags/payments/dagRuns/first/clear", dry_run=False, run_on_latest_version=False)
     assert "Clear the run again with the latest bundle version" in payments.note("first", "failed")
-    payments.check(5, 5, 2)
+    payments.check(2, 5, 2)
+    payments.clear("first")
+    assert changed_sinks(payments.note("first")) == ["payments", "fees"]
     payments.clear("first")
     assert "Unchanged: payments, amounts, fees, visits." in payments.note("first")
     payments.check(5, 5, 2)
@@ -173,7 +175,7 @@ def backfill_after_cancelling(payments):
     assert payments.delete(cleared)
     payments.backfill(march(2), march(3), reprocess="completed")
     assert all("complete" in payments.note(run) for run in (cleared, "reused"))
-    payments.check(11, 11, 11)
+    payments.check(5, 11, 11)
 
 
 def backfill_deleted_records(payments):
@@ -182,4 +184,4 @@ def backfill_deleted_records(payments):
     payments.backfill(march(3), march(3), reprocess="completed")
     note = payments.note("reused", "failed")
     assert note.count("payments-0") == 1, note
-    payments.check(11, 11, 11)
+    payments.check(5, 11, 11)

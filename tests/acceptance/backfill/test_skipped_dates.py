@@ -9,7 +9,7 @@ from .deployment import DAYS
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
 
 
-def test_skipped_and_unrequested_dates(deployed):
+def test_skipped_and_unrequested_dates_are_left_unchanged(deployed):
     pipeline = deployed("skipping")
     first, second, third, other = (pipeline.midnight(DAYS[n]) for n in (0, 1, 2, 5))
     pipeline.produce([first, third, other])
@@ -26,13 +26,14 @@ def test_skipped_and_unrequested_dates(deployed):
     for run in pipeline.watch_backfill([DAYS[0], DAYS[2]], 2).values():
         note = run["note"]
         assert "\n- WARNING: Airflow skipped 2025-03-06 in this Backfill, because a run was still active" in note
-        assert "outside the requested dates: 2025-03-10 (1 row)." in note and "used the same code" in note
-        assert "skipping_rows: 3 rows changed, by at: 2025-03-05, 2025-03-07, 2025-03-10." in note
+        assert "outside the requested dates" not in note and "used the same code" in note
+        assert "skipping_rows: 2 rows changed, by at: 2025-03-05, 2025-03-07." in note
+    assert pipeline.values()[:3] == [(0, 2), (1, 4), (2, 3)]
     events = pipeline._http.get("/assets/events", params={"source_dag_id": "skipping"}).json()["asset_events"]
     extras = [event["extra"] for event in events if event["extra"]["sink"] == "skipping_rows"]
     (revised,) = (extra["revised"] for extra in extras if "revised" in extra)
-    assert revised["dates"] == ["2025-03-05", "2025-03-07", "2025-03-10"]
-    assert revised["unrequested_dates"] == ["2025-03-10"]
+    assert revised["dates"] == ["2025-03-05", "2025-03-07"]
+    assert revised["unrequested_dates"] == []
 
     assert pipeline.ended("active") == "success"
     pipeline.multiply(3)
