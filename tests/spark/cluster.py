@@ -17,6 +17,8 @@ from ratchet.sinks.writer import BUFFER_BYTES
 
 HOLDS = "RATCHET_TEST_HOLDS"
 """Names the directory in which a test says which tasks are to wait."""
+MAX_PROBE_ROWS = 1000
+"""The probe of a transform runs it on a small sample first, and must not take a hold."""
 
 
 def transform(df: DataFrame) -> dict[str, DataFrame]:
@@ -26,13 +28,14 @@ def transform(df: DataFrame) -> dict[str, DataFrame]:
 
 def obey(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
     """All batches; a task for which there is a hold waits before it gives the last one."""
-    last = None
+    last, rows = None, 0
     for batch in batches:
         if last is not None:
             yield last
-        last = batch
+        last, rows = batch, rows + batch.num_rows
     task = TaskContext.get()
-    _wait(Path(os.environ[HOLDS]), f"{task.partitionId()}.{task.attemptNumber()}", task.taskAttemptId())
+    if rows > MAX_PROBE_ROWS:
+        _wait(Path(os.environ[HOLDS]), f"{task.partitionId()}.{task.attemptNumber()}", task.taskAttemptId())
     if last is not None:
         yield last
 
