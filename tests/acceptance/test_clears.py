@@ -150,6 +150,7 @@ def test_clearing_a_run_that_waits_for_its_turn_waits_again_and_processes_nothin
 
 @pytest.mark.all
 def test_the_note_ignores_the_summary_of_an_earlier_attempt(warm: Line):
+    warm.publish(10)
     run = warm.trigger()
     assert warm.ended(run) == "success"
     warm.push_xcom(run, "begin", SUMMARY, pack(["an outdated error"]))
