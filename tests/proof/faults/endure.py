@@ -20,7 +20,7 @@ class Recovery:
 
 def endure(line: Shaken, fault: Fault) -> Recovery:
     """AssertionError where anything is lost, doubled or left, or where the fault has struck nothing; NotNow."""
-    line.in_the_midst(deferred="triggerer" in fault.kind)
+    line.in_the_midst(deferred="triggerer" in fault.kind, unread="Spark–Kafka" in fault.kind)
     try:
         fault.strike()
         line.let_go()

@@ -52,10 +52,11 @@ class Shaken(Line):
             ends = kafka.offsets(self.name).stable
         return Counter((partition, offset) for partition, end in ends.items() for offset in range(end))
 
-    def in_the_midst(self, *, deferred: bool = False) -> None:
+    def in_the_midst(self, *, deferred: bool = False, unread: bool = False) -> None:
         """Records of three transactions wait; the first is being processed, its Spark tasks wait to be let go.
 
         Where `deferred` it waits in the driver instead, and the second, which is prepared, waits in the triggerer.
+        With `unread` there are more transactions than can be in flight, so that Spark has yet to read one.
         """
         first = self.head() + 1
         if deferred:
@@ -70,7 +71,7 @@ class Shaken(Line):
             self.task(self.claimant(first + 1), "commit", "deferred", 120)
             return
         self.wait_in_spark(True)
-        self.publish(360)
+        self.publish((self.spec.max_in_flight + 1 if unread else 3) * self.spec.max_records)
         self.trigger()
         until("a Spark task waits", self.is_waiting_in_spark, 300)
 
