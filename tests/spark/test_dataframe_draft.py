@@ -14,7 +14,7 @@ from tests.ledger.guides.example import Block
 
 init = test_drafts.init
 BASKETS = [
-    {"order": 1, "customer": dict.fromkeys(ODD_NAMES, 1), "items": [{"sku": "a"}, {"sku": "b"}]},
+    {"order": 1, "customer": dict.fromkeys(ODD_NAMES, 1), "items": [{"sku": "b"}, {"sku": "a"}]},
     {"order": 2, "customer": None, "items": [{"sku": "c"}]},
     {"order": 3, "customer": None, "items": []},
 ]
@@ -44,7 +44,7 @@ def test_explode_example(draft_of, session, records):
     spec = Block("python", "", draft.text.replace("sinks=[", f"sinks=[{sink}")).spec()
     result = run(spec, records, spark=session)
     assert result["t"] == BASKETS
-    assert sorted(row["item"]["sku"] for row in result["t_items"]) == ["a", "b", "c"]
+    assert [row["item"]["sku"] for row in result["t_items"]] == ["b", "a", "c"]
 
 
 @pytest.mark.all

@@ -33,6 +33,8 @@ def transformed(path: RecordPath, session: SparkSession | None, records: pa.Tabl
         sending_in_test(spark, spec),
     ):
         good = spark.createDataFrame(records.drop_columns("_txn_time"), StructType(good_fields(spec.source)))
+        # Rows are numbered within a Spark partition, so those of one record must share one, as they do in a run.
+        good = good.coalesce(1)
         outputs = frame_lane.apply_transform(spec, path.txn_time, good)
         result = outputs.frames
         given = {**result, DEAD_LETTERS: letters_of(spec, result[DEAD_LETTERS])} if DEAD_LETTERS in result else result
