@@ -34,7 +34,7 @@ def shuffled(df):
 
 
 def doubled(df):
-    return {SINK: df.unionByName(df.where("a = 7"))}
+    return {SINK: df.unionByName(df.where("a = 7")).withColumn("_n", F.lit(0))}
 
 
 def load(rig: Rig, into: DeltaLake, transform):
