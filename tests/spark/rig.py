@@ -20,6 +20,7 @@ from ratchet.ledger.work import Run, SliceWork, Vote
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun
+from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import cast_vote, take_try
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.lookup import sink_of
@@ -81,6 +82,10 @@ class Rig:
 
     def run(self, spec: Pipeline, work: SliceWork) -> Vote:
         return run_slice(self.spark, spec, work, self.ledger.url, self.servers)
+
+    def process(self, spec: Pipeline, work: SliceWork) -> None:
+        """Run the job and vote, which for an erasure or a dated replay includes keeping the other records' rows."""
+        process_slice(self.ledger, spec, work, partial(self.run, spec, work), self.servers.open)
 
     def written(self, work: SliceWork, sink: str) -> list[dict]:
         """All that is written of a slice's transaction, by whomever."""
