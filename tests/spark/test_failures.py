@@ -40,7 +40,6 @@ from ratchet.operate.migrate import migrate
 from ratchet.source.kafka import Kafka
 from ratchet.spark import engine
 from ratchet.spark.engine import connect_session
-from ratchet.spark.execution import record_cache
 from ratchet.spark.servers import Servers
 from ratchet.spark.slice import run_slice
 from tests.spark.rig import SINK, Rig, address, content, every, numbered, spec_of
@@ -370,32 +369,3 @@ def test_a_row_that_is_too_big_for_postgresql_is_the_transforms_fault(rig):
     with pytest.raises(TransformError, match=f"sink '{SINK}' cannot hold the row: .* 8,160 bytes per row"):
         rig.run(spec, work)
     assert not rig.written(work, SINK)
-
-
-def into_two(df):
-    return {**waits_on_a_worker(df), "rows2": df}
-
-
-@pytest.mark.all
-def test_records_that_were_kept_are_let_go_when_the_job_is_interrupted(rig, mark, monkeypatch):
-    kept = []
-    whole = record_cache.RecordCache
-    monkeypatch.setattr(record_cache, "RecordCache", lambda decoded: kept.append(decoded) or whole(decoded))
-    sinks = [Append(SINK, columns="a int"), Append("rows2", columns="a int")]
-    spec, work = prepared(rig, into_two, sinks=sinks)
-
-    def run():
-        rig.spark.addTag("interrupted")
-        try:
-            rig.run(spec, work)
-        finally:
-            rig.spark.removeTag("interrupted")
-
-    with ThreadPoolExecutor(1) as pool:
-        running = pool.submit(run)
-        until("the job has begun", mark.exists, seconds=90)
-        assert kept[0].storageLevel.useMemory
-        rig.spark.interruptTag("interrupted")
-        with pytest.raises(EngineLost, match="OPERATION_CANCELED"):
-            running.result(timeout=60)
-    assert not kept[0].storageLevel.useMemory

@@ -5,17 +5,21 @@ import signal
 import socket
 import subprocess
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
 import requests
 from pyspark.errors.exceptions.connect import SparkException
+from pyspark.sql import functions as F
 from structlog.testing import capture_logs
 
 from ratchet.airflow.connect import ConnectJob
 from ratchet.airflow.maintenance import Pass
 from ratchet.dev.stack import Stack
 from ratchet.dev.stack.ports import HOST
+from ratchet.errors import EngineLost
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Run
 from ratchet.operate.deletion.remaining_copies import outside_sinks
@@ -92,6 +96,25 @@ def test_a_killed_jobs_cache_is_released(rig, spark_connect, monkeypatch, releas
     until("only the other session's cache remains", lambda: cached() == others)
     rig.spark.sql("CLEAR CACHE")
     until("the erasure's advice empties the cache", lambda: not cached())
+
+
+def stalling(df):
+    return {SINK: df.withColumn("a", F.udf(lambda a: time.sleep(300) or a, "int")("a"))}
+
+
+@pytest.mark.all
+def test_an_interrupted_job_releases_its_cache(rig, spark_connect):
+    topic = rig.topic()
+    rig.send(topic, *numbered([1, 2]))
+    spec = spec_of(topic, stalling)
+    (work,) = rig.begin(spec)
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(rig.run, spec, work)
+        until("the records are cached", spark_connect.cached)
+        until("the job has ended", lambda: (rig.spark.interruptAll(), running.done())[1])
+    with pytest.raises(EngineLost, match="OPERATION_CANCELED"):
+        running.result()
+    until("the cache is empty", lambda: not spark_connect.cached())
 
 
 @pytest.mark.all
