@@ -302,6 +302,35 @@ def test_backfill_fails_if_expired_records_need_new_dates(load, scan_expired, ch
 
 
 @slow
+def test_reordered_fields_can_move_expired_records(load, scan_expired):
+    box = load(declare(at="at timestamp from at or shipped", keep_records=None), [sale(2)])
+    for order, unknown in ("shipped or at", (1,)), ("at or shipped", ()):
+        box.deploy(declare(at=f"at timestamp from {order}", keep_records=None))
+        scan_expired(box)
+        assert overlap(box, "2025-03-05") == Overlap(unknown=unknown)
+
+
+@slow
+@pytest.mark.parametrize("is_pruned", [False, True])
+def test_expired_records_may_be_due_as_far_ahead_as_others(load, scan_expired, monkeypatch, is_pruned):
+    def due(days):
+        return datetime.now(UTC) + timedelta(days)
+
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
+    options = {"keep_records": None, "keep_deltas": timedelta(0) if is_pruned else timedelta(9)}
+    box = load(declare(event_time=None, **options), [sale(1, at=due(20))])
+    box.deploy(declare(**options))
+    box.commit([sale(2, at=due(30)), sale(3, at="2099-01-01T00:00Z")])
+    if is_pruned:
+        age(box._ledger, 2)
+        compact(box._ledger, box.spec)
+        prune(box._ledger, box.spec, "old", "me")
+    scan_expired(box)
+    assert overlap(box, f"{due(20):%F}") == (Overlap(pruned=True) if is_pruned else Overlap(unknown=(1,)))
+    assert overlap(box, f"{due(40):%F}") == Overlap()
+
+
+@slow
 def test_a_declared_time_zone_can_move_expired_records(load, scan_expired):
     columns = "v int, at timestamp"
     box = load(with_format(Json(columns), keep_records=None), [sale(4, at="2025-03-04 23:00")])

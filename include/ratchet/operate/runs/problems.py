@@ -75,8 +75,8 @@ def why_unknown(spec: Pipeline, txids: Sequence[int]) -> str:
     if spec.event_time:
         return (
             f"The {spec.time_label} of {spans(txids)} are unknown and may be from this period, because the records "
-            "could not be read or decoded. The old rows remain. Check Kafka and the format, choose a period after "
-            f"they were loaded, or select txids with `ratchet replay {spec.name} --from`."
+            "could not be read or decoded. The old rows remain. Check Kafka and the format, choose a later period, "
+            f"or select txids with `ratchet replay {spec.name} --from`."
         )
     return (
         f"Kafka no longer has all records of {spans(txids)}, which may be from this period, so the old rows remain. "

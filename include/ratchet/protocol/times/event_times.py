@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import (
@@ -21,7 +22,7 @@ from sqlalchemy import (
 from sqlalchemy.dialects.postgresql import JSONB
 
 from ratchet.ledger.rows import Line, Transaction
-from ratchet.ledger.schema import event_ranges, slices, transactions
+from ratchet.ledger.schema import event_ranges, pipelines, slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.times.event_ranges import Coverage, EventRange, spans_of, widen
 from ratchet.ledger.times.time_range import Period
@@ -110,6 +111,18 @@ def is_assumed(column: EventColumn) -> ColumnElement[bool]:
     has_voted = exists().where(s.pipeline == _T.pipeline, s.txid == _T.txid, s.event_times.contains(definition))
     is_read = has_row(is_of(column), _E.coverage == Coverage.COMPLETE)
     return is_lost(column) & is_known(column) & ~is_read & ~has_voted.correlate(transactions)
+
+
+def is_dated_ahead(conn: Connection, pipeline: str, column: EventColumn, period: Period, loaded_by: datetime) -> bool:
+    """Return whether any known time is as far ahead of its load as the period is of the loads up to `loaded_by`.
+
+    Times that are over a year further ahead do not count. Otherwise one record dated 2099 would count for every period.
+    """
+    created = conn.execute(select(pipelines.c.created_at).where(pipelines.c.pipeline == pipeline)).scalar_one()
+    least, most = period.start - loaded_by, period.end - min(created, loaded_by) + timedelta(days=366)
+    is_ahead = _E.times.bool_op("&&")(func.tstzrange(_T.txn_time + least, _T.txn_time + most))
+    query = exists().where(_T.pipeline == pipeline, _T.revision == 0, has_row(is_of(column), is_ahead))
+    return conn.execute(select(query)).scalar_one()
 
 
 def prune(conn: Connection, pipeline: str, until: int) -> None:

@@ -25,13 +25,16 @@ class _Field(NamedTuple):
     """How a topic's time column is read. All parts are empty if the topic has no such column."""
 
     type: tuple[object, ...] = ()
-    locations: frozenset[Location] = frozenset()
+    locations: tuple[Location, ...] = ()
     patterns: frozenset[str] = frozenset()
 
     def gives_times_of(self, earlier: _Field, aliases: frozenset[Location]) -> bool:
         # A value that two patterns read differently is rejected, so only a replaced pattern can change a time.
         has_same_patterns = earlier.patterns <= self.patterns or self.patterns <= earlier.patterns
-        return earlier.type == self.type and earlier.locations <= aliases and has_same_patterns
+        # The first of several locations that has a value wins.
+        shared = {*self.locations} & {*earlier.locations}
+        has_same_order = sorted(shared, key=self.locations.index) == sorted(shared, key=earlier.locations.index)
+        return earlier.type == self.type and {*earlier.locations} <= aliases and has_same_order and has_same_patterns
 
 
 class TimeFields:
@@ -96,13 +99,13 @@ def _field_of(source: Topic, name: str) -> _Field:
         options = options.get("data", options)
         meaning = (kind.unit, options.get("timezone")) if isinstance(kind, Timestamp) else (str(kind),)
         patterns = () if isinstance(kind, Timestamp) and kind.unit else options.get("time_patterns", ())
-        return _Field(meaning, frozenset(locations_of(source, column)), frozenset(patterns))
+        return _Field(meaning, locations_of(source, column), frozenset(patterns))
     return _Field()
 
 
 def _aliases(current: _Field, earlier: Collection[_Field]) -> frozenset[Location]:
     """Return the field's locations under all of its names, following renames of renames."""
-    aliases = current.locations
-    while (more := aliases.union(*(each.locations for each in earlier if each.locations & aliases))) != aliases:
+    aliases = frozenset(current.locations)
+    while (more := aliases.union(*(each.locations for each in earlier if aliases & {*each.locations}))) != aliases:
         aliases = more
     return aliases

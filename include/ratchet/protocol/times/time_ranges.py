@@ -113,7 +113,8 @@ def _by_event_time(
     """Select by the ranges of the column's current definition, and of those that produced a result.
 
     Any transaction can have future event times. But if one whose records are gone failed every later period, a pipeline
-    that adds `event_time` could never be backfilled again, so it gets a warning.
+    that adds `event_time` could never be backfilled again. It therefore counts for a period that begins more than
+    `max_future` after its load only if other records are dated that far ahead.
     """
     t, e = transactions.c, event_ranges.c
     in_period = e.time_column == column.name, overlaps_period(period)
@@ -122,7 +123,7 @@ def _by_event_time(
     overlaps |= event_times.is_lost(column) & event_times.has_row(*in_period)
     is_old = event_times.is_lost(column) & (t.txn_time + spec.max_future < period.start)
     query = (
-        select(t.txid, t.state, overlaps.label("overlaps"), is_old.label("is_old"))
+        select(t.txid, t.state, t.txn_time, overlaps.label("overlaps"), is_old.label("is_old"))
         .where(t.pipeline == spec.name, t.revision == 0, t.txid.between(after + 1, line.head))
         .order_by(t.txid)
     )
@@ -131,24 +132,29 @@ def _by_event_time(
     moved = fields.changed_among(assumed)
     rows = conn.execute(query.where(overlaps | ~event_times.is_known(column) | among(t.txid, sorted(moved)))).all()
     unknown = [row for row in rows if row.state == State.COMMITTED and not row.overlaps]
-    unchecked = [spans(old)] if (old := [row.txid for row in unknown if row.is_old]) else []
+    old = {row.txid: row.txn_time for row in unknown if row.is_old}
+    if old and event_times.is_dated_ahead(conn, spec.name, column, period, max(old.values())):
+        old = {}
+    unchecked = [spans(old)] if old else []
     pruned = conn.execute(
         select(exists().where(e.pipeline == spec.name, e.txid <= line.pruned, *in_period))
     ).scalar_one()
     is_outside = line.pruned and not pruned
     if is_outside and (not event_times.covers_pruned(conn, column, line) or fields.may_have_changed_up_to(line.pruned)):
+        loaded_by = conn.scalar(select(func.max(prunes.c.committed_before)).where(prunes.c.pipeline == spec.name))
         pruned = _may_be_pruned(conn, spec, line, period)
+        pruned = pruned or bool(loaded_by and event_times.is_dated_ahead(conn, spec.name, column, period, loaded_by))
         unchecked += [] if pruned else ["pruned transactions"]
     warnings = [
         f"WARNING: the {spec.time_label} of {each} are unknown, because the records cannot be read. They were "
-        "loaded before this period, and any rows that were dated ahead into it remain."
+        "loaded before this period, and no readable record is dated that far ahead."
         for each in unchecked
     ]
     if moved:
         warnings.append(
             f"WARNING: {column.name} had another source field, type, pattern or time zone in {spans(moved)}. If the "
-            "field was only renamed, list both names in the format, as in `from new_name or old_name`. If a replaced "
-            "time pattern was right for those records and matches no newer value, list it again."
+            "field was only renamed, list both names in the format, as in `from new_name or old_name`, and keep their "
+            "order. If a replaced time pattern was right for those records and matches no newer value, list it again."
         )
     if unmoved := set(assumed) - moved:
         warnings.append(
@@ -158,7 +164,7 @@ def _by_event_time(
     return Overlap(
         tuple(row.txid for row in rows if row.state == State.COMMITTED and row.overlaps),
         tuple(row.txid for row in rows if row.state == State.VOIDED and row.overlaps),
-        tuple(row.txid for row in unknown if not row.is_old),
+        tuple(row.txid for row in unknown if row.txid not in old),
         pruned,
         tuple(warnings),
     )
