@@ -753,4 +753,4 @@ class Oracle:
             store.unaudited = True
             store.reused |= {row for row in store.rows if row.txid not in known}
             if store.step > len(self.db.log):
-                store.diverged, store.step = bool(store.rows), link.step
+                store.diverged, store.step = any(row.txid is not None for row in store.rows), link.step
