@@ -63,10 +63,17 @@ def _replays(op: KeepingOperator) -> Options:
         yield 25 if needs_kept or is_banned or txid in op.kept.damaged else weight, (txid, then)
 
 
+def _own_deletions(op: KeepingOperator) -> Options:
+    # The oracle cannot tell whether a gap has an erasure, which the command would complete.
+    for weight, (store, txid) in () if op.kept.outdated else STEPS["erase_deleted"](op):
+        if not (txid in op.kept.erased.values() and op.db.links[store].missed(txid)):
+            yield weight, (store, txid)
+
+
 KEPT_STEPS: dict[str, Callable[[KeepingOperator], Options]] = STEPS | {
     "commit_records": lambda op: [(2.5 * weight, each) for weight, each in STEPS["commit_records"](op)],
     "backfill": lambda op: [(3 * weight, each) for weight, each in STEPS["backfill"](op)],
-    "erase_deleted": lambda op: () if op.kept.outdated else STEPS["erase_deleted"](op),
+    "erase_deleted": _own_deletions,
     "delete_records": _deletions,
     "replay": _replays,
     "keep_records": _retentions,

@@ -3,6 +3,7 @@
 import os
 import re
 from datetime import timedelta
+from functools import partial
 
 import pyarrow.parquet as pq
 import pytest
@@ -11,10 +12,13 @@ from pyiceberg.catalog import load_catalog
 
 from ratchet import Append, DeltaLake, Iceberg, Upsert
 from ratchet.destinations.iceberg import expiry
+from ratchet.errors import IllegalMove
+from ratchet.operate.deletion.erase import lines_of
 from ratchet.operate.deletion.erase_direct import record_deletion
+from ratchet.operate.delivery.destinations import How
 from ratchet.operate.snapshot.status import status
 from ratchet.values.endpoint import Endpoint
-from tests.ledger.retention.sandbox import AUDIT
+from tests.ledger.retention.sandbox import AUDIT, undelivered
 
 from .sandbox import ALICE, BOB, FIELDS, order, spec_of
 
@@ -105,3 +109,28 @@ def test_iceberg_erasure_is_listed_until_its_snapshots_expire(open_box, tmp_path
     table.refresh().manage_snapshots().remove_tag("audit").commit()
     box.optimize()
     assert not listed(box) and len(table.refresh().snapshots()) == 1
+
+
+@pytest.mark.parametrize("others", [[order(2, BOB)], []], ids=["some rows", "all rows"])
+def test_own_deletion_completes_an_erasure_that_a_direct_sink_missed(open_box, tmp_path, others):
+    lake = DeltaLake(str(tmp_path))
+    box = open_box(spec_of(Append("orders", columns=COLUMNS, into=lake)), deliver=True)
+    box.commit([order(1, ALICE), *others])
+    box.erase_records(customer=ALICE, whole=True)
+    with undelivered():
+        box.commit()
+    box.expire(1)
+    box.attach(lake, How.FROM_HERE)
+    [entry] = box.pending()
+    assert "`ratchet erase shop orders _txid=1 --deleted --reason …`" in entry.message
+    confirm = partial(record_deletion, box.ledger, box.spec, "orders", {"_txid": "1"}, *AUDIT, box._open)
+    with pytest.raises(IllegalMove, match="Delete the rows there first"):
+        confirm()
+    DeltaTable(lake.name).delete("id = 1")
+    assert confirm(dry_run=True).caught_up == (1,) and box.pending() == [entry]
+    assert "has exactly the rows of transaction 1" in lines_of(confirm())[0]
+    box.maintain()
+    assert "old versions" in listed(box)
+    pass_days(box, tmp_path, 8)
+    box.optimize()
+    assert not listed(box) and ALICE not in in_files(tmp_path)

@@ -68,6 +68,8 @@ class Erased:
     """The rows that foreign keys or triggers of an existing table delete, by table."""
     recorded: Literal["checked", "unchecked"] | None = None
     """Set by `--deleted`, which deletes nothing. If the store is unchecked, `rows` counts whole transactions."""
+    caught_up: tuple[int, ...] = ()
+    """The transactions whose missed erasure `--deleted` finds done."""
     topics: dict[str, int] = field(default_factory=dict[str, int])
     """The erased records by topic. This and the following fields apply to kept records, which `rows` then counts."""
     replays: tuple[int, ...] = ()
@@ -119,6 +121,8 @@ def lines_of(result: Erased) -> list[str]:
             f"{prefix}: ratchet cannot read this store, so the deletion was not checked; the transactions "
             "can no longer be replayed"
         ]
+    elif result.caught_up and not result.rows:
+        lines = [f"{prefix}: the table has exactly the rows of {spans(result.caught_up)} that the erasure has left"]
     elif result.recorded and not result.rows:
         lines = [f"{prefix}: the transactions are pruned and cannot be replayed; the deletion was not checked"]
     elif result.rows and result.row is not None:

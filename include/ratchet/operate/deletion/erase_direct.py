@@ -14,15 +14,17 @@ from sqlalchemy import Connection
 from ratchet.destinations.lake import Lake
 from ratchet.destinations.reader import reading
 from ratchet.errors import IllegalMove, SettingsError
+from ratchet.ledger import destination_gaps, gaps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.records import record_erasures
-from ratchet.ledger.transactions import lock_rows, read_line
+from ratchet.ledger.transactions import lock_pipeline, lock_rows, read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.deletion.erase import Erased, check_published, record
 from ratchet.operate.delivery.destinations import known_destination
 from ratchet.operate.verification.direct import direct_layout
 from ratchet.operate.verification.reading import scan, source_lookup
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
+from ratchet.protocol.kept.erasures import missed_replays
 from ratchet.protocol.revisions.applied import newest_applied, voted_of
 from ratchet.sinks import erasures
 from ratchet.sinks.checksum import MODULUS
@@ -31,6 +33,7 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink, Voted
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.txids import Txids
 
 
 def record_deletion(
@@ -48,6 +51,7 @@ def record_deletion(
     """Record as erased the rows that the sink's table lacks of the transactions that `key` lists under `_txid`.
 
     If the table cannot be read, all their rows are recorded. Pruned transactions need no record and are ignored.
+    A table that has missed an erasure of kept records catches up with it if it has the committed rows, or none.
 
     Raises:
         SettingsError: The sink is not direct, or `key` is not a list of txids.
@@ -64,30 +68,44 @@ def record_deletion(
         line = read_line(conn, spec.name)
         if line is None:
             raise IllegalMove(f"pipeline {spec.name} is not in the ledger")
-        txids = sorted({txid for txid in map(int, key[TXID.name].split(",")) if txid > line.pruned})
+        named = Txids.of(map(int, key[TXID.name].split(",")))
+        txids = [txid for txid in named if txid > line.pruned]
+        destination = known_destination(conn, spec.name, sink.destinations[0].address)
+        entries = record_erasures.incomplete(conn, spec.name)
+        missed = named & missed_replays(destination_gaps.missed(conn, destination), entries)
         check_published(conn, spec.name, txids)
-        expected = {txid: _expected(conn, spec.name, sink, txid) for txid in txids}
+        expected = {txid: _expected(conn, spec.name, sink, txid, may_be_empty=txid in missed) for txid in txids}
         versions = _versions(conn, spec.name, sink, txids)
     stored = _stored(ledger, spec, sink, expected, opens, say) if txids else Sums()
-    deleted = {txid: _missing(spec.name, sink, each, stored) for txid, each in expected.items()}
+    equal = [txid for txid in txids if txid in missed and stored and _is_stored(expected[txid], stored)]
+    deleted = {txid: _missing(spec.name, sink, expected[txid], stored) for txid in txids if txid not in equal}
+    caught_up = missed - Txids.of(txid for txid in deleted if stored and stored.rows[txid])
     with ledger.begin(dry_run=dry_run) as conn:
         lock_rows(conn, spec.name)
-        line = read_line(conn, spec.name)
+        line = (lock_pipeline if caught_up else read_line)(conn, spec.name)
         if line is None or _versions(conn, spec.name, sink, txids) != versions:
             raise IllegalMove(
                 f"{spec.name}: a transaction changed while {name} was read, so nothing was recorded. Repeat the "
                 "deletion and this command."
             )
         result = record(conn, spec, line, sink, key, {txid: s for txid, s in deleted.items() if s[0]}, reason, who)
+        for gap in destination_gaps.missed(conn, destination) if caught_up else ():
+            gaps.fill(conn, gap, caught_up)
         if isinstance(lake := sink.destinations[0], Lake):
             record_erasures.record_old_files(conn, spec.name, [lake.address], who, reason)
-    return replace(result, dry_run=dry_run, recorded="unchecked" if stored is None else "checked")
+    recorded = "unchecked" if stored is None else "checked"
+    return replace(result, dry_run=dry_run, recorded=recorded, caught_up=tuple(equal))
 
 
-def _expected(conn: Connection, pipeline: str, sink: Sink, txid: int) -> Voted:
+def _is_stored(expected: Voted, stored: Sums) -> bool:
+    rows, checksum = stored.rows[expected.txid], stored.checksums[expected.txid] % MODULUS
+    return (rows, checksum) == (expected.rows, expected.checksum)
+
+
+def _expected(conn: Connection, pipeline: str, sink: Sink, txid: int, *, may_be_empty: bool) -> Voted:
     """Return a transaction's committed result without the earlier erasures."""
     committed = voted_of(conn, pipeline, sink, txid)
-    if committed is None or not committed.rows:
+    if committed is None or not (committed.rows or may_be_empty):
         raise IllegalMove(f"{pipeline}: transaction {txid} has committed no rows to {sink.name}. Check the txid.")
     rows, checksum = erasures.sums_by_txid(conn, pipeline, sink.table, txid, txid).get(txid, (0, 0))
     return replace(committed, rows=committed.rows - rows, checksum=(committed.checksum - checksum) % MODULUS)

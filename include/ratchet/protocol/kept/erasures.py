@@ -21,6 +21,7 @@ from ratchet.ledger.transactions import lock_pipeline, lock_rows, read_line
 from ratchet.ledger.work import counted
 from ratchet.protocol.kept import offline, remaining_rows
 from ratchet.protocol.revisions import replays
+from ratchet.protocol.revisions.eligibility import Eligibility
 from ratchet.sinks import erasures
 from ratchet.sinks.lookup import totals_of
 from ratchet.sinks.revisions import exchanged
@@ -168,15 +169,17 @@ def _replays(conn: Connection, pipeline: str, entries: Sequence[Entry]) -> Itera
 
 
 def _deliveries(conn: Connection, pipeline: str, spec: Pipeline | None, entries: Sequence[Entry]) -> Iterator[Pending]:
-    replayed = [(entry.txid, entry.step) for entry in entries if entry.step is not None]
     declared = spec and {each.address for sink in spec.sinks for each in sink.destinations}
     for row in steps.destinations_of(conn, pipeline):
         # No replay reaches the others, which the command lists as remaining copies.
         if row.can_revise and (row.is_attached or declared is None or row.destination in declared):
-            yield from _delivery(conn, row, replayed)
+            yield from _delivery(conn, spec, row, entries)
 
 
-def _delivery(conn: Connection, row: DestinationRow, replayed: Sequence[tuple[int, int]]) -> Iterator[Pending]:
+def _delivery(
+    conn: Connection, spec: Pipeline | None, row: DestinationRow, entries: Sequence[Entry]
+) -> Iterator[Pending]:
+    replayed = [(entry.txid, entry.step) for entry in entries if entry.step is not None]
     if any(row.step < step for _, step in replayed):
         if row.is_attached:
             yield Pending(f"{row.destination} has not received the erasure yet")
@@ -189,13 +192,32 @@ def _delivery(conn: Connection, row: DestinationRow, replayed: Sequence[tuple[in
     if any(_misses_step(conn, row, gap, step) for gap in gaps for step in from_sinks):
         remedy = command_for("attach", row.pipeline, row.destination, "--anew")
         yield Pending(f"{row.destination} missed an erasure from its sink. Run `{remedy}`", needs_operator=True)
-    elif missed := {
+    elif missed := missed_replays(gaps, entries):
+        for txids, remedy in _remedies(conn, spec, row, missed):
+            yield Pending(f"{row.destination} missed the replay of {spans(txids)}. {remedy}", needs_operator=True)
+
+
+def missed_replays(gaps: Sequence[Gap], entries: Sequence[Entry]) -> Txids:
+    """Return the transactions whose erasure is among the commits in a destination's gaps."""
+    replayed = [(entry.txid, entry.step) for entry in entries if entry.step is not None]
+    return Txids.of(
         txid for gap in gaps for txid, step in replayed if txid in gap.txids and step <= (gap.last_step or 0)
-    }:
-        remedy = command_for("attach", row.pipeline, row.destination, "--anew")
-        if row.direct:
-            remedy = command_for("replay", row.pipeline, "--from", str(min(missed)), "--to", str(max(missed)))
-        yield Pending(f"{row.destination} missed the replay of {spans(missed)}. Run `{remedy}`", needs_operator=True)
+    )
+
+
+def _remedies(
+    conn: Connection, spec: Pipeline | None, row: DestinationRow, missed: Txids
+) -> Iterator[tuple[Txids, str]]:
+    name, line = row.pipeline, read_line(conn, row.pipeline)
+    if not row.direct:
+        yield missed, f"Run `{command_for('attach', name, row.destination, '--anew')}`"
+        return
+    barred = Txids.of(Eligibility(conn, spec, line).obstacles(list(missed)) if spec and line else ())
+    if rest := missed - barred:
+        yield rest, f"Run `{command_for('replay', name, '--from', str(rest.first), '--to', str(rest.last))}`"
+    if barred:
+        command = command_for("erase", name, row.sink, f"_txid={','.join(map(str, barred))}", "--deleted")
+        yield barred, f"It cannot be repeated, so delete the erased rows with the store's own tools and run `{command}`"
 
 
 def _misses_step(conn: Connection, row: DestinationRow, gap: Gap, number: int) -> bool:
