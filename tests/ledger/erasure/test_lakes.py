@@ -111,9 +111,8 @@ def test_iceberg_erasure_is_listed_until_its_snapshots_expire(open_box, tmp_path
     assert not listed(box) and len(table.refresh().snapshots()) == 1
 
 
-@pytest.mark.parametrize("others", [[order(2, BOB)], []], ids=["some rows", "all rows"])
-def test_own_deletion_completes_an_erasure_that_a_direct_sink_missed(open_box, tmp_path, others):
-    lake = DeltaLake(str(tmp_path))
+def miss_erasure(open_box, lake, others):
+    """Return the sandbox, and the command that its pending erasure advises."""
     box = open_box(spec_of(Append("orders", columns=COLUMNS, into=lake)), deliver=True)
     box.commit([order(1, ALICE), *others])
     box.erase_records(customer=ALICE, whole=True)
@@ -121,10 +120,28 @@ def test_own_deletion_completes_an_erasure_that_a_direct_sink_missed(open_box, t
         box.commit()
     box.expire(1)
     box.attach(lake, How.FROM_HERE)
+    return box, partial(record_deletion, box.ledger, box.spec, "orders", {"_txid": "1"}, *AUDIT, box._open)
+
+
+def test_deleting_other_rows_does_not_pass_for_a_missed_erasure(open_box, tmp_path):
+    lake = DeltaLake(str(tmp_path))
+    box, confirm = miss_erasure(open_box, lake, [order(2, BOB), order(3, BOB)])
+    DeltaTable(lake.name).delete("id > 1")
+    with pytest.raises(IllegalMove, match="or else all rows"):
+        confirm()
+    assert box.verify()
+    DeltaTable(lake.name).delete("_txid = 1")
+    assert confirm().rows == {1: 2} and not box.verify()
+    assert not any(each.needs_operator for each in box.pending())
+
+
+@pytest.mark.parametrize("others", [[order(2, BOB)], []], ids=["some rows", "all rows"])
+def test_own_deletion_completes_an_erasure_that_a_direct_sink_missed(open_box, tmp_path, others):
+    lake = DeltaLake(str(tmp_path))
+    box, confirm = miss_erasure(open_box, lake, others)
     [entry] = box.pending()
     assert "`ratchet erase shop orders _txid=1 --deleted --reason …`" in entry.message
-    confirm = partial(record_deletion, box.ledger, box.spec, "orders", {"_txid": "1"}, *AUDIT, box._open)
-    with pytest.raises(IllegalMove, match="Delete the rows there first"):
+    with pytest.raises(IllegalMove, match="Delete exactly the erased"):
         confirm()
     DeltaTable(lake.name).delete("id = 1")
     assert confirm(dry_run=True).caught_up == (1,) and box.pending() == [entry]

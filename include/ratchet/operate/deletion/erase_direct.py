@@ -33,6 +33,7 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink, Voted
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
 
 
@@ -78,19 +79,23 @@ def record_deletion(
         versions = _versions(conn, spec.name, sink, txids)
     stored = _stored(ledger, spec, sink, expected, opens, say) if txids else Sums()
     equal = [txid for txid in txids if txid in missed and stored and _is_stored(expected[txid], stored)]
+    if other := [txid for txid in txids if txid in missed and txid not in equal and stored and stored.rows[txid]]:
+        raise IllegalMove(
+            f"{spec.name}: {name} missed an erasure from {spans(other)} and does not have the rows that it has left, "
+            "so nothing was recorded. Delete exactly the erased records' rows, or else all rows with that _txid."
+        )
     deleted = {txid: _missing(spec.name, sink, expected[txid], stored) for txid in txids if txid not in equal}
-    caught_up = missed - Txids.of(txid for txid in deleted if stored and stored.rows[txid])
     with ledger.begin(dry_run=dry_run) as conn:
         lock_rows(conn, spec.name)
-        line = (lock_pipeline if caught_up else read_line)(conn, spec.name)
+        line = (lock_pipeline if missed else read_line)(conn, spec.name)
         if line is None or _versions(conn, spec.name, sink, txids) != versions:
             raise IllegalMove(
                 f"{spec.name}: a transaction changed while {name} was read, so nothing was recorded. Repeat the "
                 "deletion and this command."
             )
         result = record(conn, spec, line, sink, key, {txid: s for txid, s in deleted.items() if s[0]}, reason, who)
-        for gap in destination_gaps.missed(conn, destination) if caught_up else ():
-            gaps.fill(conn, gap, caught_up)
+        for gap in destination_gaps.missed(conn, destination) if missed else ():
+            gaps.fill(conn, gap, missed)
         if isinstance(lake := sink.destinations[0], Lake):
             record_erasures.record_old_files(conn, spec.name, [lake.address], who, reason)
     recorded = "unchecked" if stored is None else "checked"
