@@ -63,7 +63,7 @@ def test_erase_needs_a_reason_and_confirmation(ledger, log, ratchet):
         "cascaded": {},
         "topics": {},
         **{name: [] for name in ("replays", "whole", "pending", "warnings", "problems")},
-        **{name: [] for name in ("unchecked", "effects", "unreplayable")},
+        **{name: [] for name in ("unchecked", "effects", "unreplayable", "caught_up")},
         **{name: {} for name in ("remaining", "shared_keys", "reverted")},
         "row": None,
         "dry_run": False,
