@@ -42,11 +42,15 @@ def drain(rig, spec):
     assert not all(run_once(rig, spec) for _ in range(50)), "the backlog does not end"
 
 
-def drain_with_loss(rig, spec, message):
-    """Expect one halt for changes that cannot be applied, and continue as `ratchet accept-loss` does."""
-    with pytest.raises((Refused, UnappliedChange), match=message):
-        drain(rig, spec)
-    assert accept(rig.ledger, spec, "a test", "me")
+def drain_with_loss(rig, spec, *messages):
+    """Expect one halt with each message, in any order, and continue as `ratchet accept-loss` does."""
+    expected = set(messages)
+    while expected:
+        with pytest.raises((Refused, UnappliedChange)) as halt:
+            drain(rig, spec)
+        (found,) = (message for message in expected if message in str(halt.value))
+        expected.remove(found)
+        assert accept(rig.ledger, spec, "a test", "me")
     drain(rig, spec)
 
 

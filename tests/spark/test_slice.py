@@ -258,8 +258,8 @@ def test_the_job_function_votes(rig):
 
 
 def thrice(df):
-    """The same records into a sink of each kind."""
-    return {SINK: df, "sums": df, "lasts": df}
+    """The same records into a sink of each kind. Upsert refuses a null key."""
+    return {SINK: df, "sums": df, "lasts": df.fillna({"b": "none"})}
 
 
 def corrected(df):
@@ -271,8 +271,8 @@ def corrected(df):
 
 
 def multiplied(df):
-    """What a join makes that meets two rows."""
-    return thrice(df.unionByName(df))
+    """Two rows of a record with the same number."""
+    return thrice(df.unionByName(df).withColumn("_n", functions.lit(0)))
 
 
 def broken(df):

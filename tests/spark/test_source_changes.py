@@ -175,11 +175,12 @@ def test_printed_remedies_restore_equal_tables(
         for name, change in tables.items():
             execute(change.statements.replace("RETYPE", retype).replace("{}", f"{schema}.{name}"))
         await_events(sum(change.events for change in tables.values()))
-        drain_with_loss(rig, spec, "was rejected")
-        remedies = Remedies(spec).follow(ratchet("status", "shop"))
         # MariaDB logs whole rows, and a truncation can be applied if the topic has one partition.
         applied = {"rekeyed": not is_postgres, "emptied": partitions == 1}
         differing = [name for name, each in tables.items() if each.cause and not applied.get(name)]
+        halts = {"rekeyed": "lacks the unchanged large value", "emptied": "is a truncation"}
+        drain_with_loss(rig, spec, "was rejected", *(halts[name] for name in halts if name in differing))
+        remedies = Remedies(spec).follow(ratchet("status", "shop"))
         assert reported() == sorted((name, tables[name].cause) for name in differing)
         verified = CliRunner().invoke(cli.app, ["verify", "shop"], catch_exceptions=False)
         assert (verified.exit_code, verified.stdout.count(" FROM SOURCE: ")) == (3, len(differing))

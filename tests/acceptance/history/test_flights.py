@@ -91,8 +91,8 @@ def deploy(flights, factor, *, latest=False):
 
 
 def check(flights, frame, march_factor, *, latest=False):
-    """Compare every table. March's last flights reached Kafka in April, so both months' transactions are replayed."""
-    factors = frame["sent"].dt.month.isin([3, 4]).map({True: march_factor, False: 1609})
+    """Compare every table. March's last flights share April's transaction, whose other rows must not change."""
+    factors = (frame["scheduled"].dt.month == 3).map({True: march_factor, False: 1609})
     frame = frame.assign(meters=frame["distance"] * factors)
     totals = frame.groupby("carrier")["meters"].agg(meters_sum="sum", n="size").reset_index()
     answers = {"flights": frame[["id", "tailnum", "meters"]], "carriers": totals, "carriers_copy": totals}
