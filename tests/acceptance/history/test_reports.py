@@ -55,9 +55,15 @@ def transform(records: DataFrame) -> dict[str, DataFrame]:
     rows = records.join(F.broadcast(records.sparkSession.read.parquet("{products}")), "product", "left")
     rows = rows.withColumn("revenue", F.expr("cast({revenue} as decimal(12,2))"))
     rows = rows.withColumn("day", F.to_date(F.from_utc_timestamp("sold_at", "America/New_York")))
+    rows = rows.withColumn("sold_at", F.expr("{sold_at}"))
     return dict.fromkeys(["lines", "daily", "sales"], rows)
 """
-ORIGINAL, TAXED = "cents / 100", "cents * if(product = 0, 1, 1.18) / 100"
+ORIGINAL = {"revenue": "cents / 100", "sold_at": "sold_at"}
+# The fix also moves two sales to a date that is not requested.
+TAXED = {
+    "revenue": "cents * if(product = 0, 1, 1.18) / 100",
+    "sold_at": "if(id in (1151, 1152), timestamp '2017-03-13 17:00:00Z', sold_at)",
+}
 LAYOUTS = {
     "lines": Layout(POSITION, "sold_at"),
     "daily": Layout(("day", "department"), "day", ("revenue_sum",)),
@@ -97,8 +103,8 @@ class Baskets(Project):
     def get(self, path, **params):
         return self._ok(self._http.get(path, params={"limit": 100, **params})).json()
 
-    def set_revenue(self, expression):
-        source = JOB.format(products=self.home / "products.parquet", revenue=expression)
+    def set_revenue(self, expressions):
+        source = JOB.format(products=self.home / "products.parquet", **expressions)
         (self.home / "dags/ratchet_jobs/baskets.py").write_text(source)
 
     def set_departments(self, *names):
@@ -149,6 +155,7 @@ def test_preview_backfill_undo_and_erase(baskets):
     with baskets.observed() as fix:
         baskets.correct(march(11), march(11))
     assert fix.changes["lines"].rows_by_date.keys() == {DAY, "2017-03-13"}
+    assert fix.changes["lines"].rows_by_date["2017-03-13"] == 2
     assert text.startswith("WARNING: lines would also change")
     assert parse_preview(text) == fix.changes
     assert parse_preview(log.partition("each transaction's own rows")[0]) == fix.changes
@@ -172,7 +179,7 @@ def test_preview_backfill_undo_and_erase(baskets):
     with baskets.observed() as erasure, baskets.triggering():
         baskets.ratchet(f"{command} --yes")
         until("the customer is gone", lambda: not baskets.query("select from lines where customer = 17"), 600)
-    assert erasure.changes["lines"].rows > 3, "the new departments reach other customers' rows"
+    assert erasure.changes["lines"].rows == 3, "the new departments must not reach other customers' rows"
     assert parse_preview(text.replace("baskets: ", "")) == erasure.changes
     check_reports(erasure)
     baskets.ratchet("verify baskets")
