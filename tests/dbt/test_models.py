@@ -220,6 +220,16 @@ def test_sink_rewritten_after_the_snapshot(shop, roles, project):
     assert_equal(roles.superuser, {"copy_latest": COPIES["copy_latest"]})
 
 
+def test_another_sessions_rebuild_does_not_block_a_model(shop, roles, project):
+    shop.commit([order(1, "ann", 10)])
+    shop.query("create table reports.other (id int primary key)")
+    project.add_model("copy_latest", COPIES["copy_latest"], pre_hook="set local lock_timeout = '5s'")
+    with psycopg.connect(roles.superuser) as conn:
+        conn.execute("drop table reports.other")
+        project.dbt("run")
+    assert_equal(roles.superuser, {"copy_latest": COPIES["copy_latest"]})
+
+
 def test_guide_and_changes_to_the_model(postgres, tmp_path):
     name, model = next(each for each in FILES.items() if each[0].endswith(".sql"))
     with opening("querying.md", postgres.ledger_url) as box, psycopg.connect(box.url, autocommit=True) as conn:

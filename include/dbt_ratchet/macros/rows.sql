@@ -22,9 +22,10 @@
 {# A table that was truncated or rewritten between the snapshot and its first use looks empty. #}
 {% macro check_snapshot() %}
   {% set query %}
-    select relation::regclass::text from pg_locks left join pg_class c on c.oid = relation
-    where pid = pg_backend_pid() and relation >= 16384 and pg_get_indexdef(relation) is null
-      and pg_relation_filenode(relation) <> coalesce(relfilenode, 0)
+    {# pg_get_indexdef() locks the index's table, so it must not see the relations of other sessions. #}
+    with own as materialized (select relation from pg_locks where pid = pg_backend_pid() and relation >= 16384)
+    select relation::regclass::text from own left join pg_class c on c.oid = relation
+    where pg_get_indexdef(relation) is null and pg_relation_filenode(relation) <> coalesce(relfilenode, 0)
   {% endset %}
   {% for row in run_query(query).rows %}
     {% do exceptions.raise_compiler_error(row[0] ~ ' was rewritten while the model was starting. Run dbt again.') %}
