@@ -6,7 +6,7 @@ import re
 import shutil
 from collections import Counter
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
@@ -159,7 +159,8 @@ def test_preview_backfill_undo_and_erase(baskets):
     assert text.startswith("WARNING: lines would also change")
     assert parse_preview(text) == fix.changes
     assert parse_preview(log.partition("each transaction's own rows")[0]) == fix.changes
-    assert shown == fix.changes
+    # The page counts by date, so a row that moves appears under both dates.
+    assert shown == {name: replace(each, rows=each.dates.total() or each.rows) for name, each in fix.changes.items()}
     for name, actual in fix.changes.items():
         (line,) = re.findall(rf"- {name}: {actual.rows} rows would change(.*)", previews.notes)
         assert counted_dates(line) == actual.rows_by_date
