@@ -12,10 +12,14 @@ from .readers import tuples
 pytestmark = pytest.mark.all
 
 GUIDE = Path(__file__).parents[2] / "docs" / "guides" / "extending.md"
-NAMES = {"__name__": __name__}
-for language, _, text in blocks(GUIDE):
-    if language == "python":
-        exec(compile(text, str(GUIDE), "exec"), NAMES)
+
+
+def function_of_the_guide(name):
+    """Run the block that defines the function in a namespace of its own, because several blocks define PIPELINE."""
+    (text,) = (text for _, _, text in blocks(GUIDE) if f"def {name}(" in text)
+    names = {"__name__": __name__}
+    exec(compile(text, str(GUIDE), "exec"), names)
+    return names[name]
 
 
 def test_the_committer_replaces_its_result_at_a_replay(postgres):
@@ -28,6 +32,6 @@ def test_the_committer_replaces_its_result_at_a_replay(postgres):
 @pytest.mark.all
 @pytest.mark.timeout(900)
 def test_the_guides_tests_pass(tmp_path):
-    NAMES["test_the_histogram_follows_a_replay"]()
-    NAMES["test_the_sink_conforms"](tmp_path)
+    function_of_the_guide("test_the_histogram_follows_a_replay")()
+    function_of_the_guide("test_the_sink_conforms")(tmp_path)
     assert len(list(tmp_path.iterdir())) > 50
