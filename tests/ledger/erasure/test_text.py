@@ -73,3 +73,12 @@ def test_erasure_lists_a_compressed_and_escaped_copy(open_box):
     result = box.erase_records(customer=ZOE)
     (copy,) = (each for each in result.copies if "raw bytes" in each.location)
     assert result.rows == {1: 1} and copy.removal.endswith(": _txid=1 _topic=shop _partition=0 _offset=1")
+
+
+@pytest.mark.slow
+def test_erasure_says_that_a_longer_value_may_be_another_customer(open_box):
+    box = open_box(spec_of())
+    box.commit([Record({"customer": each}, key=n) for n, each in enumerate(("cust-1", "cust-12"))])
+    result = box.erase_records(customer="cust-1")
+    (copy,) = (each for each in result.copies if "raw bytes" in each.location)
+    assert result.rows == {1: 1} and copy.removal.startswith("They may be someone else's. Check them")

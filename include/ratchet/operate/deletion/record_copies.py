@@ -18,7 +18,8 @@ from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
 from ratchet.values.txids import Txids
 
-_BY_POSITION = "Erase the customer's by position"
+_BY_POSITION = "They may be someone else's. Check them in a sink or in Kafka, and erase only the customer's by position"
+_UNDECODABLE = "They may be someone else's. Check them with `ratchet dlq`, and erase only the customer's by position"
 _DELETIONS = "The deltas keep their values too. If you erase one by position, any row that it hides returns"
 AFTER_COPY = "Repeat the erasure when `ratchet status` shows that the maintenance DAG has nothing left to copy"
 
@@ -59,7 +60,7 @@ def _restored_sinks(conn: Connection, search: Search) -> Iterator[RemainingCopy]
 
 def _unmatched(search: Search) -> Iterator[RemainingCopy]:
     for sample, noun, quality, advice in (
-        (search.undecodable, "kept record", "that could not be decoded", f"See `ratchet dlq`. {_BY_POSITION}"),
+        (search.undecodable, "kept record", "that could not be decoded", _UNDECODABLE),
         (search.mentions, "other kept record", "with the value in the raw bytes", _BY_POSITION),
         (search.other_case, "other kept record", "whose value differs only in case", _BY_POSITION),
         (search.before, "kept change event", "with the value in the row before the change", _BY_POSITION),
