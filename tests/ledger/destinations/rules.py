@@ -195,9 +195,10 @@ class DeliveryRules:
             assert restored.stored() == [1, 2, 3, 4]
 
     def test_a_release_after_the_backup_is_noticed(self, inspectable, mode, box, databases, stack):
-        box.deploy(box.declare("a bigint, b string not null"))
-        box.commit([{"a": 1, "b": "x"}, {"a": 2}])
-        box.deploy(box.declare())
+        box.deploy(box.declare(f"{COLUMNS}, c string not null"))
+        box.commit([{"a": 1, "b": "x", "c": "x"}, {"a": 2, "b": "y"}])
+        box.deploy(box.declare(f"{COLUMNS}, c string"))
+        assert box.stored() == [1]
         restored = box.backup(databases, stack)
         box.release(1)
         assert box.stored() == [1, 2]
