@@ -6,11 +6,10 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
-from sqlalchemy import Connection, Executable, func, select
+from sqlalchemy import Connection, func, select
 
 from ratchet.errors import NotRevisable, RecordsLost, ReplayLoss, TopicChanged
 from ratchet.ledger import letters, steps
-from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.records import record_erasures
 from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Line, Transaction
@@ -368,8 +367,11 @@ class Eligibility:
 
     def _voided(self, txids: Sequence[int]) -> dict[int, bool]:
         """Map each voided transaction to whether it has slices, which an accepted loss does not."""
-        voided = {row.txid: row[1] for row in _voided_between(self.conn, self.spec.name, min(txids), max(txids))}
-        return {txid: voided[txid] > 0 for txid in txids if txid in voided}
+        c, s = transactions.c, slices.c
+        count = select(func.count()).where(s.pipeline == c.pipeline, s.txid == c.txid, s.epoch == c.epoch)
+        is_voided = c.pipeline == self.spec.name, is_selected(c.txid, txids), c.state == State.VOIDED
+        query = select(c.txid, count.scalar_subquery()).where(*is_voided).order_by(c.txid)
+        return {txid: number > 0 for txid, number in self.conn.execute(query)}
 
     def _unreadable(self, txids: Sequence[int]) -> _Findings:
         conn, spec = self.conn, self.spec
@@ -478,11 +480,3 @@ class Eligibility:
 
 _Findings = Iterator[tuple[int, Reason, str]]
 _Rule = Callable[[Sequence[int]], _Findings]
-
-
-@Prebuilt
-def _voided_between(pipeline: Param, first: Param, last: Param) -> Executable:
-    c, s = transactions.c, slices.c
-    count = select(func.count()).where(s.pipeline == c.pipeline, s.txid == c.txid, s.epoch == c.epoch)
-    query = select(c.txid, count.scalar_subquery()).where(c.pipeline == pipeline, c.txid.between(first, last))
-    return query.where(c.state == State.VOIDED)
