@@ -9,7 +9,7 @@ import pytest
 from kafka import KafkaProducer, TopicPartition
 
 from ratchet import Accumulate, Append, Avro, Json, Pipeline, Topic
-from ratchet.errors import UnknownTopic
+from ratchet.errors import NotRevisable, UnknownTopic
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.records import kept
 from ratchet.operate.actions import accept_loss
@@ -173,6 +173,9 @@ def test_records_are_copied_again_unless_erased(open_box):
     prune_kept(box.ledger, box.spec, *AUDIT, only_damaged=True)
     box.copy()
     assert box.kept() == box.produced
+    with pytest.raises(NotRevisable, match="ratchet replay shop --from 2 --to 2"):
+        erase_records(box.ledger, box.spec, {"id": "23"}, *AUDIT)
+    box.replay(2)
     erase_records(box.ledger, box.spec, {"id": "23"}, *AUDIT)
     box.commit()
     list(expire(box.ledger, box.keep(timedelta(microseconds=1)).spec))

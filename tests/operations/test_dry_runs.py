@@ -29,7 +29,7 @@ EVERY_COMMAND = {
     "repair": [("repair",)],
     "optimize": [("optimize",)],
     "erase": [("erase", "sink_0", "Ana")],
-    "prune": [("compact",), ("prune",)],
+    "prune": [("maintain",), ("compact",), ("prune",)],
     "accept-loss": [("delete_records", 0, 20), ("accept_loss",), ("add_sink", "First", None), ("accept_gap", "sink_2")],
     "drop": [("drop_and_recreate",)],
 }

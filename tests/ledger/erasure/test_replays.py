@@ -22,7 +22,7 @@ from ratchet import (
     Table,
 )
 from ratchet.cli import app
-from ratchet.errors import Fenced, IllegalMove, IncompleteRead, NotRevisable, Refused, ReplayLoss, StageMismatch
+from ratchet.errors import Fenced, IllegalMove, IncompleteRead, NotRevisable, Refused, StageMismatch
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.records import kept
@@ -296,8 +296,7 @@ def test_newer_code_and_ratio_gates(open_box):
     box.commit([order(1, BOB)])
     box.commit([order(2, ALICE), order(3, ALICE), order(4, ALICE), "no key"])
     box.deploy(spec_of(ORDERS, TOTALS, gates=gates))
-    result = box.erase_records(customer=ALICE)
-    assert result.stale == (2,) and box.spec.code_hash in result.warnings[0]
+    box.erase_records(customer=ALICE)
     box.commit()
     assert box.ids("orders") == [1] and not box.pending()
 
@@ -313,15 +312,12 @@ def test_loss_check_allows_for_the_erasure(open_box):
 
 
 @pytest.mark.all
-def test_failed_replay_stays_pending(box):
+def test_newer_format_does_not_change_the_other_rows(box):
+    others = box.query("select * from orders where customer <> %s order by _txid, _offset", [ALICE])
     box.deploy(spec_of(value=Json("customer string not null, amount int from cost")))
     box.erase_records(customer=ALICE)
-    with pytest.raises(ReplayLoss):
-        box.commit()
-    assert status(box.ledger, "shop").pending_erasures[0].needs_operator
-    box.deploy(spec_of())
-    box.erase_records(customer=ALICE)
     box.commit()
+    assert others and box.query("select * from orders order by _txid, _offset") == others
     assert not box.pending() and not box.tables_with(ALICE)
 
 
