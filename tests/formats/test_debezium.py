@@ -145,6 +145,7 @@ class TestDebezium(Conformance):
         Debezium(
             "id bigint not null, name string not null, price decimal(12,2)",
             envelope="lsn bigint from source.lsn not null",
+            decimals="precise",
         ),
         CASES,
     )
