@@ -48,8 +48,9 @@ def test_retry_resolves_an_unknown_commit_outcome(behind, log, how):
         done = [prepared(ledger, log, "r0")]
         plan = proxy.lose(Loss.BEFORE, lambda *_: False)
         commit(ledger, SPEC, done[0].claim)
-        assert plan.commits
-        for number in range(1, plan.commits + 1):
+        # The last COMMIT only looks for deferred indexes, so its loss is no error.
+        assert plan.commits > 1
+        for number in range(1, plan.commits):
             begun = prepared(ledger, log, f"r{number}")
             error = lost(ledger, begun, proxy.lose_commit(number, how), None if how in LOSSES else pooler)
             assert isinstance(error, OutcomeUnknown), error

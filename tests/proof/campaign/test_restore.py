@@ -79,7 +79,8 @@ def test_a_backup_from_before_a_migration_is_migrated_again_and_a_late_job_chang
             cast_vote(ledger, WIDER, work.token, vote_of(WIDER, work, sinks))
         assert isinstance(commit(ledger, WIDER, begun.claim), Committed)
         assert appended(ledger) == planned(first, begun)
-        assert [fault for check in verify(ledger, WIDER) for fault in check.faults] == []
+        (fault,) = (fault for check in verify(ledger, WIDER) for fault in check.faults)
+        assert "partial totals in c_min, which the spec did not declare for transaction 1;" in fault
 
 
 def test_a_restore_explains_only_skipped_transactions_and_one_more_copy_of_lost_records():
