@@ -161,7 +161,7 @@ def test_rebuild_does_not_read_a_table_that_was_rewritten_after_its_snapshot(san
 @pytest.mark.all
 def test_new_scale_does_not_rescale_change_events(sandbox):
     def mirror(amount, **options):
-        source = Topic("orders", key="id int", value=Debezium(amount, **options))
+        source = Topic("orders", key="id int", value=Debezium(amount, decimals="precise", **options))
         return Pipeline(name="orders", source=source, sinks=[Upsert("latest", key="id int", columns=amount)])
 
     box = sandbox(mirror("amount decimal(6,2)"))

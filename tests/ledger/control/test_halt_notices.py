@@ -327,6 +327,7 @@ def test_tasks_report_a_refusal_once(ledger, log, elsewhere, monkeypatch, task):
     monkeypatch.setattr("ratchet.airflow.run.load_pipeline", lambda name: spec)
     monkeypatch.setattr(connections, "ledger_url", lambda connection: ledger.url)
     monkeypatch.setattr(connections, "opener", lambda _: elsewhere.opens)
+    monkeypatch.setattr("ratchet.airflow.reporting.summary.push_summary", lambda *_: None)
     monkeypatch.setattr(Pass, "_kafka", lambda *_: None)
     log.stable = {0: 20, 1: 20}
     sent(ledger, elsewhere, log, "a", spec)

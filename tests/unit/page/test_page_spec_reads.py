@@ -1,6 +1,5 @@
 """Every lookup in the page's spec cache checks all spec files, so a list must not make one for each pipeline."""
 
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -17,6 +16,5 @@ def test_source_differences_check_the_files_once(monkeypatch):
     cache = pipelines.Pipelines()
     monkeypatch.setattr(cache, "specs", lookup := Mock(return_value=specs))
     monkeypatch.setattr(queries, "readable", lambda _, names: set(names))
-    request = SimpleNamespace(app=SimpleNamespace(state=SimpleNamespace(pipelines=cache)))
-    assert queries.all_source_differences(request, None).status_code == 200
+    assert queries.all_source_differences(cache, None).status_code == 200
     assert lookup.call_count == 1
