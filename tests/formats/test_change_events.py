@@ -12,9 +12,9 @@ from .connect_records import change
 UUID = "00000000-0000-0000-0000-000000000005"
 
 
-def by_lsn(kind, key="bigint", **more):
-    value = Debezium(f"id {key} not null, v {kind} not null", envelope="lsn bigint from source.lsn not null")
-    sink = Upsert("o", key=f"id {key}", columns=f"v {kind}, lsn bigint", order="lsn")
+def by_version(kind, key="bigint", **more):
+    value = Debezium(f"id {key} not null, v {kind} not null, version bigint not null")
+    sink = Upsert("o", key=f"id {key}", columns=f"v {kind}, version bigint", order="version")
     return Pipeline(name="p", source=Topic("t", value=value), sinks=[sink], **more)
 
 
@@ -23,15 +23,15 @@ def by_key(kind, value=None, **more):
     return Pipeline(name="p", source=source, sinks=[Upsert("o", key="id bigint", columns=f"v {kind}")])
 
 
-def event(op, value, lsn=10, key=1):
-    return Record(change({"id": key, "v": value}, op, lsn), key={"id": key})
+def event(op, value, version=10, key=1):
+    return Record(change({"id": key, "v": value, "version": version}, op), key={"id": key})
 
 
 def unchanged(rows: pa.Table):
     return {"o": rows}
 
 
-@pytest.mark.parametrize("pipeline", [by_lsn, by_key])
+@pytest.mark.parametrize("pipeline", [by_version, by_key])
 @pytest.mark.parametrize(
     ("kind", "good", "odd"),
     [
@@ -50,14 +50,14 @@ def test_a_deletion_ignores_columns_other_than_key_and_order(pipeline, kind, goo
     assert [row["id"] for row in result["o"]] == [2] and list(result.dead_letters) == rejected
 
 
-@pytest.mark.parametrize(("key", "lsn", "column"), [("", 11, "id"), (None, 11, "id"), (UUID, "x", "lsn")])
-def test_a_deletion_needs_its_key_and_order(key, lsn, column):
-    result = run(by_lsn("int", "uuid"), [event("c", 1, key=UUID), event("d", 1, lsn, key)])
+@pytest.mark.parametrize(("key", "version", "column"), [("", 11, "id"), (None, 11, "id"), (UUID, "x", "version")])
+def test_a_deletion_needs_its_key_and_order(key, version, column):
+    result = run(by_version("int", "uuid"), [event("c", 1, key=UUID), event("d", 1, version, key)])
     assert len(result["o"]) == 1 and result.dead_letters[1].startswith(f"column {column}:")
 
 
 def test_a_transform_never_gets_null_for_a_real_value_of_a_deletion():
-    spec = by_lsn("uuid", transform=f"{__name__}:unchanged")
+    spec = by_version("uuid", transform=f"{__name__}:unchanged")
     result = run(spec, [event("c", UUID), event("d", "not a uuid", 11), event("d", "", 12)])
     assert result["o"] == [] and list(result.dead_letters) == [1]
 
@@ -75,7 +75,8 @@ def test_kafka_order_is_right_next_to_snapshots(records):
 
 
 def test_only_an_order_by_event_metadata_is_refused():
-    (error,) = SpecErrors([]).of(by_lsn("int"))
+    value = Debezium("id bigint not null, v int", envelope="version bigint from source.lsn not null")
+    (error,) = SpecErrors([]).of(by_version("int").model_copy(update={"source": Topic("t", value=value)}))
     assert "ordered by source.lsn" in error and not SpecErrors([]).of(by_key("int"))
 
 
@@ -104,5 +105,5 @@ def test_flattened_deletions_are_applied_or_rejected():
     ],
 )
 def test_other_producers_are_named_with_a_remedy(value, words):
-    reason = run(by_lsn("int"), [value]).dead_letters[0]
+    reason = run(by_version("int"), [value]).dead_letters[0]
     assert all(word in reason for word in words), reason

@@ -98,7 +98,7 @@ def test_rows_added_and_removed_of_each_sink(sandbox, null_keys):
             Append("own", columns="k string, v bigint", existing=True),
             Accumulate("summed", key="k string", sum="v bigint"),
             Upsert("latest", key="k string", columns="v bigint", order="v"),
-            Accumulate("total", sum="v bigint"),
+            Accumulate("total", of="records", sum="v bigint"),
         )
         return spec_of(*sinks, value=f"k string, v {kind}")
 

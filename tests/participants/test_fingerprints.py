@@ -13,7 +13,10 @@ CHANGED = "{}: the delta of transaction {} is not the one that was committed"
 @pytest.fixture
 def box(sandbox):
     key = "id bigint not null"
-    sinks = [First("firsts", key=key, columns=COLUMNS), Accumulate("totals", key=key, sum="c7 decimal(10,2)")]
+    sinks = [
+        First("firsts", key=key, columns=COLUMNS),
+        Accumulate("totals", of="records", key=key, sum="c7 decimal(10,2)"),
+    ]
     return sandbox(Pipeline(name="shop", source=Topic("t", value=Json(f"{key}, {COLUMNS}")), sinks=sinks))
 
 

@@ -164,7 +164,9 @@ def test_files_that_delta_has_merged_or_compacted_are_read(store, deploy):
 
 @stores("table", "delta")
 def test_totals_and_first_rows_are_compared(store, deploy):
-    totals = Accumulate("totals", key=ID, sum="amount decimal(10,2)", count="n", to=store.destination("totals"))
+    totals = Accumulate(
+        "totals", of="records", key=ID, sum="amount decimal(10,2)", count="n", to=store.destination("totals")
+    )
     box = deploy(totals, First("firsts", key=ID, columns=SIMPLE, to=store.destination("firsts")))
     box.commit(orders(1, 2, 3))
     box.commit(orders(2, 3, 4))

@@ -24,7 +24,7 @@ def pipeline(integer="smallint", decimal="decimal(6,2)", only=None, **options):
         Append("events", columns=f"{key}, {columns}", indexes=["amount"]),
         Upsert("latest", key=key, columns=f"{columns}, at timestamp", order="at"),
         First("earliest", key=f"{key} not null", columns=columns),
-        Accumulate("totals", key=f"n {integer}", sum=amount, max=amount, count="rows"),
+        Accumulate("totals", of="records", key=f"n {integer}", sum=amount, max=amount, count="rows"),
     ]
     source = Topic("orders", key=key, value=Json(f"{columns}, at timestamp from _timestamp"))
     return Pipeline(name="orders", source=source, sinks=[s for s in sinks if only in (None, s.name)], **options)

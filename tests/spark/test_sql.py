@@ -32,7 +32,7 @@ VALUE = "g int, d decimal(10,2), items array<struct<sku: string, qty: int>>"
 SINKS = [
     Append(SINK, columns="g int, d decimal(10,2)"),
     Append("lines", columns="g int, sku string, qty int"),
-    Accumulate("totals", key="g int", sum="d decimal(10,2)", count="n"),
+    Accumulate("totals", of="records", key="g int", sum="d decimal(10,2)", count="n"),
     Upsert("latest", key="g int", columns="d decimal(10,2), at timestamp", order="d"),
 ]
 STATEMENTS = Sql(

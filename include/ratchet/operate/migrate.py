@@ -128,6 +128,7 @@ def migrate(
     opener: Callable[[Pipeline], Open] | None = None,
     servers: Callable[[Pipeline], Servers] | None = None,
     accept_partial: bool = True,
+    setup: Callable[[Connection], None] = lambda _: None,
 ) -> Migrated:
     """Upgrade the ledger, create what the specs declare, and grant each role its rights.
 
@@ -144,6 +145,7 @@ def migrate(
     `opener` gives access to the tables of direct sinks and to MariaDB, where columns are checked too.
     `servers` gives access to Kafka and the schema registries, which the upgrade of some pipelines needs.
     Without `accept_partial`, an Accumulate that has rows cannot gain an aggregate.
+    `setup` runs in the migration's transaction before any pipeline is examined, so a dry run also rolls it back.
     """
     specs = list(specs)
     with Ledger(ledger_url, name="ratchet migrate", waits=False) as ledger:
@@ -159,6 +161,7 @@ def migrate(
             too_wide=table_widths.inspect(specs, opener),
             servers=servers,
             accept_partial=accept_partial,
+            setup=setup,
             pipeline_role=pipeline_role,
             reader_role=reader_role,
             who=who,
@@ -183,6 +186,7 @@ def _migrate(
     too_wide: dict[str, list[str]],
     servers: Callable[[Pipeline], Servers] | None,
     accept_partial: bool,
+    setup: Callable[[Connection], None],
     pipeline_role: str | None,
     reader_role: str | None,
     who: str,
@@ -200,6 +204,7 @@ def _migrate(
     if before != HEAD:
         upgrade_schema(conn, before, who, say)
     set_missing_identities(conn)
+    setup(conn)
     remembered = RememberedRoles(conn)
     made: list[Made] = []
     refused: list[Refused] = []

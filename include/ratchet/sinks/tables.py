@@ -238,8 +238,7 @@ def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due, collation
     # Under the commit lock: what is decided before has no step for them, and what is decided after has.
     line = lock_pipeline(conn, pipeline) if made.destinations else None
     for destination in [each for each in sink.destinations if each.address in made.destinations]:
-        named = {"pipeline": pipeline, "destination": destination.address, "sink": sink.name, "direct": sink.is_direct}
-        added = steps.register(conn, line, {**named, "can_revise": _can_revise(sink, destination)})
+        added = steps.register(conn, line, registration(pipeline, sink, destination))
         if line and due.before is not None and not sink.is_direct:
             destination_gaps.record_added(conn, line, added, is_derived=bool(sink.derived_from))
     for destination in sink.destinations:
@@ -271,6 +270,12 @@ def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due, collation
         shown = catalog.columns(conn, sink.table)
         views.create(conn, pipeline, sink, list(shown))
     merge_rules.register(conn, pipeline, sink, due.before, due.fresh)
+
+
+def registration(pipeline: str, sink: Sink, destination: DeclaredDestination) -> dict[str, object]:
+    """Return what the ledger stores of a destination's declaration."""
+    names = {"pipeline": pipeline, "destination": destination.address, "sink": sink.name}
+    return {**names, "direct": sink.is_direct, "can_revise": _can_revise(sink, destination)}
 
 
 def _can_revise(sink: Sink, destination: DeclaredDestination) -> bool:

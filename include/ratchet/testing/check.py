@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from ratchet.errors import RatchetError
+from ratchet.operate.project.spec_errors import SpecErrors
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.types import POSITION
 from ratchet.spec.pipeline import Pipeline
@@ -40,7 +41,11 @@ def check(
     5. It passes the probe of a run, which also finds `date.today()`.
 
     It runs the transform once for each record and about ten times more; over DataFrames that is about 0.2 s each.
+
+    Raises:
+        SpecError: `ratchet migrate` refuses the spec, whatever the records are.
     """
+    SpecErrors().check(spec)
 
     def result_of(numbers: Iterable[int]) -> Result:
         # The steps below name the record and its rows, which the probe of a run cannot.

@@ -16,6 +16,7 @@ import pyarrow.compute as pc
 from ratchet.ledger.times.cutoff import Cutoff
 from ratchet.ledger.topics import LineTopic, Topics, of_line
 from ratchet.ledger.work import OffsetRange
+from ratchet.operate.project.spec_errors import SpecErrors
 from ratchet.protocol import row_limits
 from ratchet.sinks.change_table import ChangeTable
 from ratchet.sinks.encoding.forms import canonicalize
@@ -78,8 +79,10 @@ def run(
     Without a server, but for those of formats and lookups, which `endpoints` locates, and without Spark unless
     the transform is over DataFrames; that one runs in the session `spark`, or in a local one, which takes some seconds
     to start and is kept for later calls. Raises what a job would raise: TransformError, which says what to correct, and
-    Refused with the transform's own reason. Records before `closed_until` are late.
+    Refused with the transform's own reason. Records before `closed_until` are late. Raises SpecError for a spec that
+    `ratchet migrate` refuses.
     """
+    SpecErrors().check(spec)
     return run_records(spec, given, txn_time, spark, endpoints, closed_until, probes=True)
 
 

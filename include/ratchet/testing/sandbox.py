@@ -18,7 +18,7 @@ from psycopg import sql
 from psycopg.rows import dict_row
 
 from ratchet.destinations.port import Destination, Owner, Reach
-from ratchet.errors import SettingsError
+from ratchet.errors import NotMigrated, SettingsError
 from ratchet.extras import require
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.database.urls import parse_url
@@ -28,6 +28,7 @@ from ratchet.ledger.work import Run, SliceWork, Tag, Vote, counted
 from ratchet.operate.delivery.optimize import optimize
 from ratchet.operate.migrate import migrate
 from ratchet.operate.periods import announcements, closing
+from ratchet.operate.project.spec_errors import SpecErrors
 from ratchet.operate.rejected_changes import accept
 from ratchet.operate.replays import release, replay
 from ratchet.operate.snapshot.status import status
@@ -52,6 +53,7 @@ from ratchet.spark.losses import report
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.routes import Route
+from ratchet.testing.migration import check_with_destinations
 from ratchet.testing.records import Record, batch_of, topic_of
 from ratchet.testing.run import with_frames
 from ratchet.values.drift import Drift
@@ -84,12 +86,15 @@ class Sandbox:
         endpoints: Mapping[str, Endpoint] | None = None,
     ):
         self._declared, self._server, self._setup, self._deliver = spec, server, setup, deliver
+        self.spec = spec
+        """The spec as the sandbox runs it."""
         self._endpoints = endpoints or {}
         self._records: list[object] = []
         self._partitions: list[int] = []
         self._offsets: dict[int, list[int]] = {}
         self._topics: list[str] = []
         self._first_rules: dict[str, str] = {}
+        self._deployed: Pipeline | None = None
         self._runs = count(1)
         self._newest_event: dict[str, Any] | None = None
         self._stack = ExitStack()
@@ -109,20 +114,29 @@ class Sandbox:
         self._stack.close()
 
     def deploy(self, spec: Pipeline) -> None:
-        """Migrate to another version of the spec, and use it from now on."""
-        source: dict[str, object] = {"begin": "earliest", "join": "earliest", "compacted": False}
-        if not spec.routes:
-            source |= {"name": spec.name, "pattern": None}
+        """Migrate to another version of the spec, and use it from now on.
+
+        Raises:
+            SpecError: `ratchet migrate` refuses the spec. The sandbox keeps the previous one.
+            NotMigrated: `ratchet migrate` refuses the change. The sandbox keeps the previous spec.
+        """
+        SpecErrors().check(spec)
+        rules = {route.source.title: route.source.rule for route in spec.routes}
+        spec = runnable = self._without_kafka(spec)
         if not self._deliver:
+            if self._deployed:
+                check_with_destinations(self.url, self._deployed, spec)
             routes = [route.model_copy(update=_without_destinations(route)) for route in spec.routes]
-            spec = spec.model_copy(update={"routes": routes, **_without_destinations(spec)})
-        changes = {"source": spec.source.model_copy(update=source), "plan": "stable", "schedule": None, "runs": None}
-        changes |= {"routes": [self._without_first_begin(route) for route in spec.routes]}
-        changes |= {"max_records": _NO_LIMIT, "slice_records": _NO_LIMIT}
-        self.spec = spec.model_copy(update=changes)
-        """The spec as the sandbox runs it."""
-        migrate(self.url, [self.spec], opener=lambda _: self._open)
-        self._topics = list(dict.fromkeys([*self._topics, *self.spec.source.names]))
+            runnable = spec.model_copy(update={"routes": routes, **_without_destinations(spec)})
+        previous, self.spec = self.spec, runnable
+        try:
+            migrate(self.url, [runnable], opener=lambda _: self._open, accept_partial=False)
+        except NotMigrated:
+            self.spec = previous
+            raise
+        self._deployed = spec
+        self._topics = list(dict.fromkeys([*self._topics, *spec.source.names]))
+        self._first_rules = rules | self._first_rules
 
     def commit(self, records: Sequence[object] = ()) -> int:
         """Commit the records, each a value or a Record, as one transaction, and return its txid.
@@ -197,10 +211,20 @@ class Sandbox:
             cursor.execute(statement.encode(), parameters)
             return cursor.fetchall() if cursor.description is not None else []
 
+    def _without_kafka(self, spec: Pipeline) -> Pipeline:
+        """Replace the settings that need a broker or a scheduler."""
+        source: dict[str, object] = {"begin": "earliest", "join": "earliest", "compacted": False}
+        if not spec.routes:
+            source |= {"name": spec.name, "pattern": None}
+        changes = {"source": spec.source.model_copy(update=source), "plan": "stable", "schedule": None, "runs": None}
+        changes |= {"routes": [self._without_first_begin(route) for route in spec.routes]}
+        changes |= {"max_records": _NO_LIMIT, "slice_records": _NO_LIMIT}
+        return spec.model_copy(update=changes)
+
     def _without_first_begin(self, route: Route) -> Route:
         """Drop the `begin` with which a topic starts, because it refers to Kafka. A later one can reload the route."""
         source = route.source
-        if self._first_rules.setdefault(source.title, source.rule) != source.rule or source.begin == "unread":
+        if self._first_rules.get(source.title, source.rule) != source.rule or source.begin == "unread":
             return route
         return route.model_copy(update={"source": source.model_copy(update={"begin": "earliest"})})
 

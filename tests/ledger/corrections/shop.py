@@ -22,7 +22,7 @@ SINKS = (
     Append("orders", columns=f"id int, {COLUMNS}"),
     Upsert("latest", key="id int not null", columns=COLUMNS),
     First("firsts", key="id int", columns=COLUMNS),
-    Accumulate("totals", key="customer string", sum="amount bigint", count="n"),
+    Accumulate("totals", of="records", key="customer string", sum="amount bigint", count="n"),
 )
 
 

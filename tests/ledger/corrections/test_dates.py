@@ -7,6 +7,7 @@ import pytest
 
 from ratchet import Accumulate, Append, Condition, DeltaLake, Files, MaxDeadLetters, Upsert
 from ratchet.errors import NotRevisable, Refused, ReplayLoss
+from ratchet.operate.migrate import migrate
 from ratchet.protocol.compact import compact
 from tests.ledger.corrections.shop import ANN, BOB, COLUMNS, SINKS, day, declare, order
 
@@ -87,6 +88,7 @@ def test_changed_columns_apply_only_to_selected_rows(shop):
         Upsert("latest", key="id int not null", columns=f"{COLUMNS}, fee int not null"),
         Accumulate(
             "totals",
+            of="records",
             key="customer string",
             sum="amount bigint",
             max="amount bigint",
@@ -96,7 +98,9 @@ def test_changed_columns_apply_only_to_selected_rows(shop):
     ]
     nullable = [sink.model_copy(update={"columns": sink.columns.removesuffix(" not null")}) for sink in sinks[:2]]
     for each in ([*nullable, sinks[2]], sinks):
-        box.deploy(declare(each, f"{COLUMNS}, fee int"))
+        spec = declare(each, f"{COLUMNS}, fee int")
+        migrate(box.url, [spec], accept_partial=True)
+        box.deploy(spec)
     for on, box.rate in ((2, 4), (1, 1)):
         assert not box.ask(on, accept_loss=True).problems
         box.commit()

@@ -18,7 +18,7 @@ from tests.ledger.retention.sandbox import AUDIT, OperatedSandbox
 ALICE, BOB = "alice@example.org", "bob@example.org"
 FIELDS = "customer string not null, amount int"
 ORDERS = Append("orders", columns=f"id int, {FIELDS}")
-TOTALS = Accumulate("totals", key="customer string not null", sum="amount int")
+TOTALS = Accumulate("totals", of="records", key="customer string not null", sum="amount int")
 LATEST = Upsert("latest", key="id int not null", columns=FIELDS)
 
 

@@ -91,7 +91,7 @@ def test_column_that_the_transform_renames(open_box, kind, own, other):
     sinks = (
         Append("orders", columns=f"buyer_id {kind}, cents int"),
         Upsert("latest", key="id int not null", columns=f"buyer_id {kind}, cents int"),
-        Accumulate("totals", key=f"buyer_id {kind}", sum="cents int"),
+        Accumulate("totals", of="records", key=f"buyer_id {kind}", sum="cents int"),
     )
     box = open_box(spec_of(*sinks, value=Json(f"customer {kind}, amount int"), transform=f"{__name__}:renaming"))
     box.commit([order(1, own, 1), order(2, other, 17)])

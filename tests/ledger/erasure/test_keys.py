@@ -168,7 +168,9 @@ def test_null_key_and_subtotals(open_box, monkeypatch):
 
 
 def test_invalid_input_and_confirmation(open_box, monkeypatch):
-    box = open_box(spec_of(LATEST, TOTALS, DERIVED, Accumulate("everything", count="n"), keep_records=None))
+    box = open_box(
+        spec_of(LATEST, TOTALS, DERIVED, Accumulate("everything", of="records", count="n"), keep_records=None)
+    )
     box.commit(RECORDS)
     before = box.dump()
     for sink, column, error in (

@@ -5,6 +5,7 @@ from contextlib import nullcontext
 import pytest
 
 from ratchet import Accumulate, Json, Pipeline, Topic
+from ratchet.operate.migrate import migrate
 from ratchet.testing import Sandbox
 from tests.answers import answer
 from tests.ledger.running import here
@@ -15,6 +16,11 @@ pytestmark = pytest.mark.slow
 def totals(**measures):
     source = Topic("t", value=Json("amount int, fee int, charge int from fee"))
     return Pipeline(name="shop", source=source, sinks=[Accumulate("totals", count="n", **measures)])
+
+
+def deploy_partial(box, spec):
+    migrate(box.url, [spec], accept_partial=True)
+    box.deploy(spec)
 
 
 @pytest.mark.all
@@ -39,9 +45,9 @@ def test_added_sum_is_incomplete_until_it_is_replayed(postgres, monkeypatch):
         box.commit([record])
         box.commit([record])
         assert reported() == {}
-        box.deploy(totals(sum="fee int"))
+        deploy_partial(box, totals(sum="fee int"))
         box.commit([record])
-        box.deploy(totals(sum="charge int, amount int", renamed={"charge": "fee"}))
+        deploy_partial(box, totals(sum="charge int, amount int", renamed={"charge": "fee"}))
         assert box.query("select n, charge_sum from totals") == [{"n": 3, "charge_sum": 1}]
         assert reported() == {"charge_sum": [[1, 2]], "amount_sum": [[1, 3]]}
         box.replay(2)

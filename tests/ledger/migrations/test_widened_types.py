@@ -31,7 +31,7 @@ def pipeline(types, key="id int not null", *, copied=False):
         Append("events", columns=f"{key}, {columns}", to=to["events"]),
         Upsert("latest", key=key, columns=columns, to=to["latest"]),
         First("earliest", key=key, columns=columns),
-        Accumulate("sums", sum=total, min=total),
+        Accumulate("sums", of="records", sum=total, min=total),
         Accumulate("totals", of="latest", sum=total, count="rows"),
     ]
     return Pipeline(name="p", source=Topic("p", key=key, value=Json(columns)), sinks=sinks)

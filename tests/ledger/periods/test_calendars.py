@@ -58,7 +58,9 @@ def test_berlin_periods_close_at_local_midnight(postgres, every):
     ],
 )
 def test_error_can_be_followed_without_a_migration(postgres, zone, advice, end, day):
-    with Shop(local(zone, 24 * HOUR), postgres.ledger_url) as shop:
+    with Shop(local(zone, 24 * HOUR, timezone="UTC"), postgres.ledger_url) as shop:
+        # An earlier release has deployed the same periods without naming their zone.
+        shop.spec = shop.spec.model_copy(update={"close": local(zone, 24 * HOUR).close})
         shop.commit([sale(1, -12)])
         assert shop.close_periods(at(1))["closed"] == span(None, 0)
         (error,), code = SpecErrors([]).of(shop.spec), shop.spec.code_hash

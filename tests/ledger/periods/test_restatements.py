@@ -177,7 +177,8 @@ def test_spec_without_close_is_refused_until_the_reopening_is_announced(shop):
 @pytest.mark.slow
 def test_another_column_reopens_the_periods(shop):
     source = Topic("sales", value=Json(f"{COLUMNS}, paid timestamp not null"))
-    spec, messages = pipeline(source=source, close=HOURLY.model_copy(update={"column": "paid"})), []
+    close, sinks = HOURLY.model_copy(update={"column": "paid"}), [Append("sales", columns=COLUMNS)]
+    spec, messages = pipeline(source=source, sinks=sinks, close=close), []
     migrate(shop.url, [spec], say=messages.append)
     assert "reopens those before 2024-03-31 10:00:00 UTC" in messages[0]
     shop.deploy(spec)

@@ -108,7 +108,11 @@ def test_transaction_is_not_searched_in_another_index(sandbox):
 
 @slow
 def test_compaction_leaves_single_rows(sandbox, null_keys):
-    sinks = latest("id bigint"), First("firsts", key="note string"), Accumulate("sums", key="id bigint", count="n")
+    sinks = (
+        latest("id bigint"),
+        First("firsts", key="note string"),
+        Accumulate("sums", of="records", key="id bigint", count="n"),
+    )
     box = sandbox(*sinks, columns="id bigint, note string", keep_deltas=timedelta(0))
     box.commit(records(1, 2, None))
     box.commit(records(2, 3, None))

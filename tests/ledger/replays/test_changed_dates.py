@@ -29,7 +29,7 @@ VALUES = "sold_at timestamp, day date, v bigint"
 COLUMNS = f"id bigint, {VALUES}"
 LINES = Append("lines", columns=COLUMNS)
 LATEST = Upsert("latest", key="id bigint", columns=VALUES, order="sold_at")
-DAILY = Accumulate("daily", key="day date", sum="v bigint")
+DAILY = Accumulate("daily", of="records", key="day date", sum="v bigint")
 OWN_TABLE = """
     create table own (number serial, loaded timestamptz default now(), id bigint, sold_at timestamptz, day date,
         v bigint, _topic text, _partition int, _offset bigint, _n int, _txid bigint)

@@ -31,8 +31,8 @@ VALUES = "sold_at timestamp, day date, department string, revenue decimal(9,2)"
 SUM = "revenue decimal(9,2)"
 SINKS = [
     Append("lines", columns=f"id bigint, {VALUES}"),
-    Accumulate("daily", key="day date", sum=SUM),
-    Accumulate("extremes", key="day date, department string", min=SUM, max=SUM, count="n"),
+    Accumulate("daily", of="records", key="day date", sum=SUM),
+    Accumulate("extremes", of="records", key="day date, department string", min=SUM, max=SUM, count="n"),
     First("firsts", key="id bigint", columns=VALUES),
     Upsert("latest", key="id bigint", columns=VALUES, order="revenue"),
     Accumulate("departments", of="latest", key="day date, department string", sum=SUM, count="n"),

@@ -11,6 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from ratchet import Accumulate, First, Upsert
+from ratchet.operate.migrate import migrate
 from ratchet.protocol.compact import compact
 from ratchet.sinks import bulk_merge
 from ratchet.sinks.revisions import subtotals
@@ -93,8 +94,8 @@ def recomputed(history):
 def test_random_replays_match_a_full_recomputation(sandbox, monkeypatch, seed):
     measures = {"sum": "a bigint, fee decimal(9,2)", "min": "a bigint", "max": "word string", "count": "n"}
     box = sandbox(
-        Accumulate("sums", key="k string, z int", **measures),
-        Accumulate("overall", **measures),
+        Accumulate("sums", of="records", key="k string, z int", **measures),
+        Accumulate("overall", of="records", **measures),
         Upsert("newest", key="k string, z int", columns="x double", order="x"),
         First("earliest", key="word string", columns="x double"),
     )
@@ -183,7 +184,9 @@ def test_replays_fill_an_added_measure(sandbox):
     box = load(sandbox(SUMS), 1, 2, 4)
     box.replay(1)
     assert has_subtotals(box)
-    box.deploy(spec_of(Accumulate("sums", key="k string", sum="a bigint, z int", min="a bigint"), columns=COLUMNS))
+    spec = spec_of(Accumulate("sums", key="k string", sum="a bigint, z int", min="a bigint"), columns=COLUMNS)
+    migrate(box.url, [spec], accept_partial=True)
+    box.deploy(spec)
     for txid in (1, 2, 3):
         box.replay(txid)
         assert tuples(box, "select a_sum, z_sum from sums") == [(7, txid)]

@@ -29,7 +29,7 @@ def declare(fee="fee bigint from wrong"):
             Append("ids", columns="id bigint"),
             Accumulate("fees", of="sales", key="shop string", sum="fee bigint"),
             Accumulate("visits", of="sales", key="shop string", count="n"),
-            Accumulate("counts", key="shop string", count="n"),
+            Accumulate("counts", of="records", key="shop string", count="n"),
         ],
         timezone="Europe/Berlin",
     )

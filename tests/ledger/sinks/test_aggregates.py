@@ -298,6 +298,7 @@ def test_average_of_records_in_migrations(sandbox):
     sink = totals(of="records", avg=FEE)
     with pytest.raises(NotMigrated, match="--accept-partial"):
         migrate(box.url, [of_records(sink)], accept_partial=False)
+    migrate(box.url, [of_records(sink)], accept_partial=True)
     box.deploy(of_records(sink))
     box.replay(1)
     check(box, sink)

@@ -57,7 +57,7 @@ def test_every_table_works_when_published(sandbox, monkeypatch):
         latest(),
         First("firsts", key="id bigint", columns="note string"),
         Accumulate("by_note", key="note string", count="n", of="latest"),
-        Accumulate("overall", count="n"),
+        Accumulate("overall", of="records", count="n"),
         setup=PUBLISH,
     )
     stages = []

@@ -228,7 +228,7 @@ def test_outdated_spec_cannot_commit(sandbox, monkeypatch, adds, replays):
 
 @slow
 def test_renames_and_incompatible_changes(sandbox):
-    box = sandbox(spec(totals(), totals("plain", of=None), parent=PARENTS["first"]))
+    box = sandbox(spec(totals(), totals("plain", of="records"), parent=PARENTS["first"]))
     box.commit([sale("a", "x", 1)])
     for changed in (totals(key="city string"), totals("plain")):
         with pytest.raises(NotMigrated, match="Give the sink a new name"):

@@ -3,6 +3,7 @@
 import pytest
 
 from ratchet import Accumulate, First, Json, Pipeline, Topic
+from ratchet.operate.migrate import migrate
 from ratchet.testing import Sandbox
 
 PAYMENT = {"id": 1, "amount": 10}
@@ -17,7 +18,11 @@ def payments(parent, of):
 @pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(("parent", "of"), [("payments", "records"), ("records", "topic:records")])
 def test_of_records_continues_the_totals(postgres, parent, of):
-    with Sandbox(payments(parent, None), postgres.ledger_url) as box:
+    earlier = payments(parent, None)
+    with Sandbox(earlier.model_copy(update={"sinks": earlier.sinks[:1]}), postgres.ledger_url) as box:
+        # An earlier release has deployed the totals without `of`.
+        box.spec = box.spec.model_copy(update={"sinks": earlier.sinks})
+        migrate(box.url, [box.spec])
         box.commit([PAYMENT])
         box.deploy(payments(parent, of))
         box.commit([PAYMENT])

@@ -102,7 +102,7 @@ def _sink(name: str, code: Code, renamed: dict[str, str]) -> Sink:
         case ref.FIRST:
             return First(name, key=key, columns=columns, **options)
         case ref.BY_DAY:
-            return Accumulate(name, key="day date", sum="amount bigint", count="n")
+            return Accumulate(name, of="records", key="day date", sum="amount bigint", count="n")
         case kind:
-            parent = ref.UPSERT if kind == ref.TOTALS else None
+            parent = ref.UPSERT if kind == ref.TOTALS else "records"
             return Accumulate(name, of=parent, key=customer, sum="amount bigint", count="n", **options)

@@ -45,9 +45,11 @@ def spec_of(home: Path) -> Pipeline:
 
     columns, amount = f"{KEY}, {VALUES}", "amount decimal(12,2)"
     direct = dict(zip(("delta", "iceberg", "files"), [*lakes("direct"), Files(str(home / "files"))], strict=True))
+    # The earlier release has no `of`, and this one requires it beside a First.
+    totals = {"sum": amount, "min": amount, "max": amount} | ({} if __name__ == "__main__" else {"of": "records"})
     sinks = [
         Append("orders", columns=columns, to=[*stores("orders"), Files(str(home / "csv"), format="csv")]),
-        Accumulate("totals", key=KEY, sum=amount, min=amount, max=amount, count="orders", to=stores("totals")),
+        Accumulate("totals", key=KEY, count="orders", to=stores("totals"), **totals),
         Upsert("latest", key=KEY, columns=VALUES, order="id", to=stores("latest")),
         First("earliest", key=KEY, columns=VALUES),
         *(Append(f"into_{kind}", columns=columns, into=into) for kind, into in direct.items()),
