@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING
 
@@ -47,9 +47,9 @@ def check(
     """
     SpecErrors().check(spec)
 
-    def result_of(numbers: Iterable[int]) -> Result:
+    def result_of(numbers: Sequence[int]) -> Result:
         # The steps below name the record and its rows, which the probe of a run cannot.
-        return run_records(spec, [given[n] for n in numbers], txn_time, spark, endpoints, probes=False)
+        return run_records(spec, [given[n] for n in numbers], txn_time, spark, endpoints, probes=False, offsets=numbers)
 
     everyone = range(len(given))
     # Step 1
@@ -70,7 +70,7 @@ def check(
     ]
     for how, numbers in cuts:
         try:
-            part = _numbered(result_of(numbers).given, numbers)
+            part = result_of(numbers).given
         except RatchetError as error:
             who = shown(given, numbers[0]) if len(numbers) == 1 else "a smaller slice"
             raise AssertionError(f"{who}: the transform succeeds with all records, but fails {how}: {error}") from error
@@ -83,7 +83,7 @@ def check(
         raise AssertionError(str(error)) from error
 
 
-def _culprit(given: Sequence[object], result_of: Callable[[Iterable[int]], Result]) -> str:
+def _culprit(given: Sequence[object], result_of: Callable[[Sequence[int]], Result]) -> str:
     """The first record that raises by itself, or all of them where none does."""
     for number in range(len(given)):
         try:
@@ -108,11 +108,6 @@ def _check_identity(spec: Pipeline, given: Sequence[object], whole: Result) -> N
                     else "A record can produce at most one dead letter."
                 )
             )
-
-
-def _numbered(rows: Rows, numbers: Sequence[int]) -> Rows:
-    """Rows of a part of the records, with the numbers that those have among all."""
-    return {name: [{**row, "_offset": numbers[row["_offset"]]} for row in of] for name, of in rows.items()}
 
 
 def _check_same(given: Sequence[object], one: Rows, other: Rows, how: str, other_how: str) -> None:

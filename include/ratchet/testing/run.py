@@ -95,6 +95,7 @@ def run_records(
     closed_until: datetime | None = None,
     *,
     probes: bool,
+    offsets: Sequence[int] | None = None,
 ) -> Result:
     tally = Tally()
     if closed_until and not (spec.close and closed_until.tzinfo):
@@ -103,8 +104,9 @@ def run_records(
     topics = Topics(tuple(LineTopic(branch.source.title, "") for branch in spec.branches))
     intake = replace(Intake.of(spec, topics, Servers({}, endpoints or {}), None), cutoff=cutoff)
     path = RecordPath(spec, intake, txn_time, Screen(spec, row_limits.current(None, spec), topics), probes=probes)
-    made = with_frames(path, spark).tables(batch_of(given, None, topics if spec.routes else None), tally)
-    ranges = [OffsetRange(name, of_line(n, 0), 0, len(given)) for n, name in enumerate(topics.names)]
+    made = with_frames(path, spark).tables(batch_of(given, offsets, topics if spec.routes else None), tally)
+    end = max(offsets) + 1 if offsets else len(given)
+    ranges = [OffsetRange(name, of_line(n, 0), 0, end) for n, name in enumerate(topics.names)]
     for name, table in made.items():
         check_own(sink_of(spec, name), table, ranges)
     if probes:
