@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from datetime import datetime
 from itertools import pairwise
 from typing import Any
 
@@ -30,7 +31,7 @@ from ratchet.formats.port import AmbiguousValue, Decoded, TooManyRows, Use
 from ratchet.formats.topic_decoder import TopicDecoder
 from ratchet.formats.wrappers import advice
 from ratchet.spec import code
-from ratchet.spec.columns import Column, RecordPart
+from ratchet.spec.columns import TXN_TIME, Column, RecordPart
 from ratchet.spec.format_options import with_options
 from ratchet.spec.owners import owner_of
 from ratchet.spec.pipeline import Pipeline
@@ -121,6 +122,7 @@ class Envelope:
     - `repeat_value` fills `_record.value` in every row of a record instead of only the first.
     - `header_texts` fills `_record.headers` for a transform. Other dead letters get that text from `_headers`.
     - `mirrored` and `strict` are described in `Use`.
+    - `txn_time` fills the columns `from _txn_time`. Outside a transaction they are null, which rejects no record.
     """
 
     def __init__(
@@ -139,7 +141,9 @@ class Envelope:
         header_texts: bool = True,
         mirrored: bool = False,
         strict: bool = False,
+        txn_time: datetime | None = None,
     ):
+        self._txn_time = txn_time
         self._repeat_value, self._header_texts = repeat_value, header_texts
         self._topics_of = topics_of or (lambda partitions: pa.array([topic.title] * len(partitions), pa.string()))
         self._types = {c.name: c.type for c in topic.columns} if private else None
@@ -335,13 +339,16 @@ class Envelope:
         return _PerRecord(arrays, errors, decoded.found, decoded.beside, decoded.cut)
 
     def _record_parts(self, batch: pa.RecordBatch) -> _PerRecord:
-        """The columns that come from the record's timestamp, topic, key and headers."""
+        """The columns that come from the record's timestamp, topic, key and headers, or from its transaction."""
         arrays: dict[str, pa.Array] = {}
         errors: dict[int, str] = {}
         cut = 0
         for column in reversed(self._parts):
             part = column.source
             assert isinstance(part, RecordPart)
+            if part == TXN_TIME:
+                arrays[column.name] = pa.repeat(pa.scalar(self._txn_time, arrow_type(column.type)), batch.num_rows)
+                continue
             if part.part == "_timestamp":
                 times = batch.column("_timestamp")
                 odd = np.flatnonzero(times.is_null().to_numpy(zero_copy_only=False)).tolist()

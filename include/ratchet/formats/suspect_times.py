@@ -14,7 +14,7 @@ from ratchet.formats.drift import ignored_by
 from ratchet.formats.fields import Field, fields_of
 from ratchet.formats.projection import project
 from ratchet.formats.raw import Text
-from ratchet.spec.columns import Column, RecordPart
+from ratchet.spec.columns import TXN_TIME, Column, RecordPart
 from ratchet.spec.format_options import FormatOptions
 from ratchet.spec.owners import owner_of, timezone_setting
 from ratchet.spec.quoting import python_literal
@@ -64,7 +64,7 @@ def may_be_local(topic: Topic, column: Column) -> bool:
     """Return whether a column has timestamps, and is a plain key or in a format that leaves `timezone` unset."""
     owner = owner_of(topic, column)
     is_unset = isinstance(owner, str) or (isinstance(owner, FormatOptions) and not owner.names_timezone)
-    return is_unset and "timestamp" in str(column.type) and column.source != RecordPart("_timestamp")
+    return is_unset and "timestamp" in str(column.type) and column.source not in (RecordPart("_timestamp"), TXN_TIME)
 
 
 def local_columns(

@@ -8,7 +8,8 @@ A type is `string`, `boolean`, `smallint`, `int`, `bigint`, `float`, `double`, `
 
 A source is the path of a field in the message, `order.id` or `"@meta"."user-id"`, each name exactly as it is sent;
 without one it is the field with the column's name. `_timestamp`, `_topic`, `_key`, `_headers` and `_headers.name`
-without quotes are parts of the record. The sources after `or` are earlier names of the field.
+without quotes are parts of the record, and `_txn_time` is the time of its transaction. A field that is named like other
+metadata needs quotes too. The sources after `or` are earlier names of the field.
 """
 
 from __future__ import annotations
@@ -52,23 +53,29 @@ class FieldPath:
     names: tuple[str, ...]
 
     def __str__(self) -> str:
-        first = f'"{self.names[0]}"' if self.names[0] in _PARTS else quoted(self.names[0])
+        first = f'"{self.names[0]}"' if self.names[0] in _METADATA else quoted(self.names[0])
         return ".".join((first, *map(quoted, self.names[1:])))
 
 
-Part = Literal["_timestamp", "_topic", "_key", "_headers"]
+Part = Literal["_timestamp", "_topic", "_key", "_headers", "_txn_time"]
 _PARTS: tuple[Part, ...] = get_args(Part)
+_METADATA = (*_PARTS, "_partition", "_offset", "_n", "_record", "_deleted", "_txid")
+"""The names that ratchet gives to columns of its own. After `from`, they need quotes to name a field."""
 
 
 @dataclass(frozen=True)
 class RecordPart:
-    """A part of the Kafka record; of the headers all, or the last one of a name."""
+    """A part of the Kafka record; of the headers all, or the last one of a name. Also its transaction's time."""
 
     part: Part
     header: str | None = None
 
     def __str__(self) -> str:
         return self.part if self.header is None else f"{self.part}.{quoted(self.header)}"
+
+
+TXN_TIME = RecordPart("_txn_time")
+"""The only source that cannot be read from the record alone."""
 
 
 @dataclass(frozen=True)
@@ -119,6 +126,18 @@ def parse_columns(ddl: str) -> tuple[Column, ...]:
     return _Parser(ddl).columns()
 
 
+@lru_cache(maxsize=1024)
+def check_columns(ddl: str) -> None:
+    """Raise SpecError if a spec cannot have this declaration.
+
+    Unlike `parse_columns`, which also reads the formats in the ledger, this refuses metadata that `from` cannot give.
+    """
+    parser = _Parser(ddl)
+    parser.columns()
+    if parser.misread:
+        raise SpecError(parser.misread[0])
+
+
 def column_errors(ddl: str) -> list[str]:
     """Return an error for each invalid column of a declaration, where `parse_columns` stops at the first."""
     errors: list[str] = []
@@ -128,7 +147,7 @@ def column_errors(ddl: str) -> list[str]:
         if depth == 0 and token.says(","):
             try:
                 if column := ddl[start : token.start].strip():
-                    parse_columns(column)
+                    check_columns(column)
             except SpecError as error:
                 errors.append(str(error))
             start = token.end
@@ -172,6 +191,8 @@ class _Parser:
         self._ddl = ddl
         self._tokens = list(_tokens(ddl))
         self._at = 0
+        self.misread: list[str] = []
+        """An error for each source that looks like metadata, but is parsed as a field."""
 
     def columns(self) -> tuple[Column, ...]:
         found: dict[str, Column] = {}
@@ -195,9 +216,10 @@ class _Parser:
             raise SpecError(f'empty column in {self._ddl!r}. Use the form "name type, name type"')
         self._at += 1
         if first.kind == "quoted" or not IDENTIFIER.fullmatch(first.text):
+            metadata = f"For the metadata, write: name type from {first.text}. " if first.text in _PARTS else ""
             raise SpecError(
                 f"{first.name!r} is not a legal column name. Use up to 63 letters, digits and underscores, starting "
-                f"with a letter. To read a field with this name, write: "
+                f"with a letter. {metadata}To read a field with this name, write: "
                 f"name type from {python_fragment(str(FieldPath((first.name,))))}"
             )
         name, kind = first.text, self._declared_type(first.text)
@@ -355,6 +377,10 @@ class _Parser:
             self._at += 1
             tokens.append(self._path_part(column))
         names = tuple(token.name for token in tokens)
+        if tokens[0].kind != "quoted" and (problem := _metadata_problem(names, kind)):
+            path = python_fragment(str(FieldPath(names)))
+            self.misread.append(f"column {column!r}: {problem}, or quote the name to read a field: from {path}")
+            return FieldPath(names)
         if tokens[0].kind == "quoted" or names[0] not in _PARTS:
             return FieldPath(names)
         part = names[0]
@@ -414,6 +440,17 @@ class _Parser:
             raise _NoType
         self._at += 1
         return token
+
+
+def _metadata_problem(names: tuple[str, ...], kind: Type) -> str | None:
+    """Explain why an unquoted source cannot give the metadata that it names, and how to get that metadata."""
+    name = names[0]
+    if name == TXN_TIME.part and (len(names) > 1 or not isinstance(kind, Timestamp)):
+        return f"the transaction's time is a timestamp. Declare it as timestamp from {name}"
+    if name in _PARTS or name not in _METADATA:
+        return None
+    remedy = "Query the sink's own column _txid" if name == "_txid" else f"Copy {name} into a column in a transform"
+    return f"from cannot read the metadata column {name}. {remedy}"
 
 
 def _tokens(ddl: str) -> Iterator[_Token]:

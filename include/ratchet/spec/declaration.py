@@ -7,7 +7,7 @@ from typing import Any
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from ratchet.errors import SpecError
-from ratchet.spec.columns import TABLE, parse_columns
+from ratchet.spec.columns import TABLE, check_columns, parse_columns
 from ratchet.spec.durations import without_unit
 
 LONGEST_NAME = 63
@@ -51,7 +51,7 @@ class Declaration(BaseModel, frozen=True):
 def column_list(ddl: str) -> str:
     """Check a column declaration; SpecError becomes pydantic's error, which names the field."""
     try:
-        parse_columns(ddl)
+        check_columns(ddl)
     except SpecError as error:
         # pydantic takes no message with half of a surrogate pair.
         raise ValueError(str(error).encode(errors="backslashreplace").decode()) from None

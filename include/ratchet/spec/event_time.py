@@ -7,6 +7,7 @@ import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from ratchet.spec.columns import TXN_TIME, Column
 from ratchet.spec.locations import locations_of, options_of
 from ratchet.spec.source import Topic
 from ratchet.spec.types import Date, Timestamp
@@ -48,6 +49,18 @@ def _digest(document: object) -> str:
     return hashlib.sha256(json.dumps(document, sort_keys=True).encode()).hexdigest()[:16]
 
 
+def txn_time_problem(name: str) -> str:
+    """Explain why a column `from _txn_time` cannot assign records to dates or periods."""
+    return (
+        f"column {name!r} has the transaction's time, which a record lacks until it is loaded. Use a time from the "
+        "message, or a column that is declared as `timestamp not null from _timestamp`"
+    )
+
+
+def _is_record_time(column: Column) -> bool:
+    return isinstance(column.type, Timestamp | Date) and column.source != TXN_TIME
+
+
 def event_time_problems(name: str, sources: Sequence[Topic]) -> Iterator[str]:
     """Yield the reasons why a column cannot be the event time. With routes, one source that declares it is enough."""
     columns = [(source, column) for source in sources for column in source.columns]
@@ -57,10 +70,12 @@ def event_time_problems(name: str, sources: Sequence[Topic]) -> Iterator[str]:
             "declared as `timestamp from _timestamp`"
         )
     elif all(column.name != name for _, column in columns):
-        usable = dict.fromkeys(repr(each.name) for _, each in columns if isinstance(each.type, Timestamp | Date))
+        usable = dict.fromkeys(repr(each.name) for _, each in columns if _is_record_time(each))
         remedy = f"Use {' or '.join(usable)}" if usable else "Declare a timestamp or date column in the topic's format"
         yield f"{name!r} is not a column of the source. {remedy}"
     for source, column in columns:
+        if column.name == name and column.source == TXN_TIME:
+            yield txn_time_problem(name)
         if column.name == name and not isinstance(column.type, Timestamp | Date):
             yield (
                 f"column {name!r} of {source.title!r} has type {column.type}. Declare it as timestamp or date, or as "

@@ -10,7 +10,9 @@ from typing import Annotated, Literal
 from pydantic import Field, ValidationError, field_validator
 
 from ratchet.spec.calendar import Calendar, check_time_zone
+from ratchet.spec.columns import TXN_TIME
 from ratchet.spec.declaration import Declaration
+from ratchet.spec.event_time import txn_time_problem
 from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.source import Topic
 from ratchet.spec.types import Date, Timestamp
@@ -73,6 +75,8 @@ class Periods(Declaration, frozen=True):
         column = next((each for each in source.columns if each.name == self.column), None)
         if self.column == "_timestamp":
             yield 'the time must be a declared column. Declare "at timestamp not null from _timestamp", and use "at"'
+        elif self.column == TXN_TIME.part or (column and column.source == TXN_TIME):
+            yield txn_time_problem(self.column)
         elif column is None or not isinstance(column.type, Timestamp | Date):
             yield (
                 f'every record needs a time. Declare "{self.column} timestamp not null" in the source, '

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Literal, cast
 
 from pydantic import Field, InstanceOf, SerializeAsAny, field_validator, model_validator
 
-from ratchet.spec.columns import Column, FieldPath, parse_columns
+from ratchet.spec.columns import TXN_TIME, Column, FieldPath, parse_columns
 from ratchet.spec.consumer_group import ConsumerGroup
 from ratchet.spec.declaration import Declaration, column_list
 from ratchet.spec.limits import Limits
@@ -39,7 +39,7 @@ Location = tuple[str | int, ...]
 WHOLE: Location = (-1,)
 """The location of a whole value or key that is read as one field."""
 
-DECODER_VERSION = 7
+DECODER_VERSION = 8
 """Stored with each epoch. Raise it when a decoder's rows or errors change, and add a ledger revision in the same
 release, so that older processes cannot vote in a newer epoch."""
 
@@ -375,8 +375,9 @@ class Topic(Declaration, frozen=True):
     def corrected_in(self) -> int:
         """The last DECODER_VERSION that corrected one of its formats."""
         formats = (each.corrected_in for each in (self.value, self.key) if isinstance(each, DeclaredFormat))
-        # Version 4 rejects undeclared fields of a primary key, in every format.
-        return max(4 if self.has_primary_key else 1, *formats)
+        # In every format, version 4 rejects undeclared fields of a primary key, and 8 fills columns from _txn_time.
+        has_txn_time = any(column.source == TXN_TIME for column in self.value.fields)
+        return max(4 if self.has_primary_key else 1, 8 if has_txn_time else 1, *formats)
 
     @property
     def rule(self) -> str:

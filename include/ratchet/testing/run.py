@@ -102,7 +102,7 @@ def run_records(
         raise ValueError("closed_until needs a time zone, and a spec with close=Periods(…).")
     cutoff = Cutoff.of(spec.close, spec.timezone, closed_until) if spec.close and closed_until else None
     topics = Topics(tuple(LineTopic(branch.source.title, "") for branch in spec.branches))
-    intake = replace(Intake.of(spec, topics, Servers({}, endpoints or {}), None), cutoff=cutoff)
+    intake = replace(Intake.of(spec, topics, Servers({}, endpoints or {}), None), cutoff=cutoff, txn_time=txn_time)
     path = RecordPath(spec, intake, txn_time, Screen(spec, row_limits.current(None, spec), topics), probes=probes)
     made = with_frames(path, spark).tables(batch_of(given, offsets, topics if spec.routes else None), tally)
     end = max(offsets) + 1 if offsets else len(given)

@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 from ratchet.errors import SettingsError
 from ratchet.formats.columnar import text
 from ratchet.ledger.topics import PER_TOPIC, Topics
-from ratchet.spec.columns import Column
+from ratchet.spec.columns import TXN_TIME, Column
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic
 from ratchet.spec.types import BINARY, Struct, Type, is_scalar
@@ -63,6 +63,12 @@ class Conditions:
         if not result.fields and result.key is None and result.offset is None:
             raise SettingsError(f"{spec.name}: the conditions identify no record. Add a column, {_KEY} or {_OFFSET}.")
         selected = [sources[name] for name in result.topics or topics.names if name in sources]
+        for column in (each for source in selected for each in source.columns if each.name in result.fields):
+            if column.source == TXN_TIME:
+                raise SettingsError(
+                    f"{spec.name}: column {column.name} has the transaction's time, which is not part of a record. "
+                    f"Select transactions with {_TXID} instead."
+                )
         if result.fields and not [values for source in selected if (values := result.values_in(source.columns))]:
             names = ", ".join(dict.fromkeys(column.name for source in selected for column in source.columns))
             columns = f"source columns ({names}), " if names else ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from functools import cache
 
 import pyarrow as pa
@@ -90,6 +91,7 @@ class Intake:
     """If set, only records with one of these offsets are decoded, in any partition."""
     mirrored: bool = False
     selection: RecordSelection | None = None
+    txn_time: datetime | None = None
 
     @classmethod
     def of(
@@ -129,6 +131,7 @@ class Intake:
             self,
             was_committed=work.was_committed,
             cutoff=work.cutoff,
+            txn_time=work.txn_time,
             replay=work if work.baseline else None,
             kept=work.kept and KeptSource(work.ledger_url, work.kept, work.ranges),
             keeps=work.keeps,
@@ -304,7 +307,7 @@ class Intake:
         @cache
         def decoders(topic: str) -> tuple[Envelope, Comparisons | None, Intake, TimeChecks]:
             intake = replace(routes[topic], was_committed=self.was_committed) if routes else self
-            intake = replace(intake, servers=replace(self.servers, endpoints=endpoints))
+            intake = replace(intake, servers=replace(self.servers, endpoints=endpoints), txn_time=self.txn_time)
             comparison = intake._comparison(dead_letters) if dead_letters else None
             return intake.envelope(), comparison, intake, intake.time_checks()
 
@@ -373,6 +376,7 @@ class Intake:
             repeat_value=False,
             header_texts=False,
             mirrored=self.mirrored,
+            txn_time=self.txn_time,
         )
 
     def time_checks(self) -> TimeChecks:
@@ -394,6 +398,7 @@ class Intake:
             header_texts=self.header_texts,
             mirrored=self.mirrored,
             strict=not self.was_committed,
+            txn_time=self.txn_time,
         )
 
 

@@ -87,7 +87,7 @@ def test_parquet_has_values_of_every_type(files):
 @pytest.mark.parametrize("form", ["csv", "json"])
 def test_text_formats_round_trip(files, form):
     given, held = typed(files, form, infinite=False)
-    columns = f"{COLUMNS}, place bigint from _offset"
+    columns = f'{COLUMNS}, place bigint from "_offset"'
     if form == "csv":
         (header, _) = held.split(b"\n", 1)
         assert next(csv.reader([header.decode()])) == [

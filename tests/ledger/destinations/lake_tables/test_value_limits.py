@@ -55,7 +55,7 @@ def test_files_hold_exactly_the_rows_that_pass(candidates, tmp_path, form):
     if form == "parquet":
         table = read(to)
     else:
-        columns = f"{EVERY_TYPE}, position bigint from _offset"
+        columns = f'{EVERY_TYPE}, position bigint from "_offset"'
         reader = Csv(columns, rows="lines", header=True) if form == "csv" else Json(columns)
         values = [path.read_bytes()] if form == "csv" else path.read_bytes().splitlines()
         table = pa.table(reader.decoder(Use()).decode(pa.array(values, pa.binary())).columns).sort_by("position")
