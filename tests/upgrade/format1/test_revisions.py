@@ -63,6 +63,7 @@ FROZEN = {
     "0031_exact_corrections.py": "2284ca837b5b7c93b844f048e7f1d91b8d0e2e76c8f0e0d857970ba5f474011e",
     "0032_old_lake_files.py": "8fb19236b92d3c7a96aebaf4cbc574d07230949d20246f9d63ae45d5a949c2a0",
     "0033_acknowledgements.py": "9d2991cf58d07bab846a741d8a3bfd2793888518c2d085700fcdf93af929cbed",
+    "0034_txn_time_columns.py": "45e2402b847f4d7539ea062748fa5925dff7523a010fa3f6e5ac350535eff002",
 }
 EXTRA_REVISION = f"""
 from alembic import op
