@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import Any
-from zoneinfo import ZoneInfo
 
 import httpx
 import pytest
@@ -13,9 +12,9 @@ from ratchet import Append, Json, Pipeline, Sql, Topic, cli
 from ratchet.commands import context as command
 from ratchet.commands.doctor import _spark_offsets
 from ratchet.dev.stack import Stack
-from ratchet.operate.doctor import time_zones
 from ratchet.operate.doctor.environment import Api, airflow_checks
 from ratchet.operate.doctor.finding import Finding, Severity, examine
+from ratchet.spec import zone_rules, zones
 from tests.answers import answer
 from tests.until import until
 
@@ -53,10 +52,10 @@ def test_time_zone_rules_are_compared(spark_connect, monkeypatch):
     monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: spec)
     assert doctor(monkeypatch, RATCHET_SPARK=spark_connect.spark)["time-zone"]["severity"] == "ok"
     # Rules by which the zone has given up summer time.
-    monkeypatch.setattr(time_zones, "ZoneInfo", lambda _: ZoneInfo("UTC"))
+    monkeypatch.setattr(zone_rules, "rules_of", lambda _: zones.rules_of("UTC"))
     finding = doctor(monkeypatch, RATCHET_SPARK=spark_connect.spark)["time-zone"]
     assert finding["severity"] == "warning" and "UTC+01:00 in Spark and UTC in Python" in finding["what"]
-    assert _spark_offsets(spark_connect.spark, "America/Atlantis", range(3)) is None
+    assert _spark_offsets(spark_connect.spark, "America/Atlantis", [0]) is None
 
 
 @pytest.fixture(scope="module")

@@ -151,7 +151,7 @@ def _spark(url: str) -> Check:
     return Check("spark", check)
 
 
-def _spark_offsets(url: str, zone: str, instants: range) -> list[int] | None:
+def _spark_offsets(url: str, zone: str, instants: list[int]) -> list[int] | None:
     from ratchet.spark.engine import shared_session
     from ratchet.spark.time_zones import utc_offsets
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import zoneinfo
+from functools import cache
 from hashlib import sha256
 from importlib import resources
 from io import BytesIO
@@ -18,15 +19,24 @@ class ZoneInfo(zoneinfo.ZoneInfo):
 
     def __new__(cls, key: str) -> ZoneInfo:
         if key not in _LOADED:
-            package = resources.files(tzdata)
-            if key not in (package / "zones").read_text().split():
-                raise zoneinfo.ZoneInfoNotFoundError(f"No time zone found with key {key}")
-            rules = (package / "zoneinfo" / key).read_bytes()
+            rules = rules_of(key)
             _LOADED.setdefault(key, (cls.from_file(BytesIO(rules), key), sha256(rules).hexdigest()))
         return _LOADED[key][0]
 
     def __reduce__(self) -> tuple[Any, ...]:
         return ZoneInfo, (self.key,)
+
+
+@cache
+def zone_names() -> frozenset[str]:
+    return frozenset((resources.files(tzdata) / "zones").read_text().split())
+
+
+def rules_of(name: str) -> bytes:
+    """Return a zone's TZif file. Raises ZoneInfoNotFoundError for an unknown name."""
+    if name not in zone_names():
+        raise zoneinfo.ZoneInfoNotFoundError(f"No time zone found with key {name}")
+    return (resources.files(tzdata) / "zoneinfo" / name).read_bytes()
 
 
 def loaded_rules() -> dict[str, str]:
