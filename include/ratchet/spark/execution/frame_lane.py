@@ -15,7 +15,6 @@ from pyspark.sql import functions as F
 from ratchet.ledger.work import SinkVote, SliceWork
 from ratchet.sinks.lookup import applies_whole_stream, sink_of, sinks_of
 from ratchet.sinks.writer import Into, Written, vote_for
-from ratchet.spark import rounded_decimals
 from ratchet.spark.batch_limits import MAX_ROW_BYTES, batch_limits
 from ratchet.spark.execution.failing_record import naming_the_record
 from ratchet.spark.execution.frame_deletions import FrameDeletions
@@ -30,6 +29,7 @@ from ratchet.spark.execution.repeats import check_rows
 from ratchet.spark.execution.screening import reject
 from ratchet.spark.execution.statements import is_statement_error, needs_numbering, run_statements, sql_errors
 from ratchet.spark.execution.tally import Tally
+from ratchet.spark.execution.value_guards import guarded_outputs
 from ratchet.spark.plan_dates import check_dates
 from ratchet.spark.query_plan import QueryPlan
 from ratchet.spark.result import letters_of, rows_of
@@ -123,12 +123,7 @@ def apply_transform(spec: Pipeline, txn_time: datetime | Column, good: DataFrame
     """
     probe = _probe(spec, txn_time, good)
     records, rejected = FrameStreams(spec, probe).split(probe.records)
-    outputs = _checked_outputs(spec, records)
-    check_dates(spec, outputs.plan.analyzed)
-    if outputs.frames and rounded_decimals.may_pad(spec):
-        analyzed = outputs.plan.analyzed or QueryPlan.of(outputs.frames.values()).analyzed
-        if (guarded := rounded_decimals.guarded(spec, records, analyzed)) is not records:
-            records, outputs = guarded, _checked_outputs(spec, guarded)
+    outputs = guarded_outputs(spec, records, partial(_checked_outputs, spec))
     frames = _completed(spec, FrameDeletions(spec, records, probe).apply(outputs.frames), rejected, good)
     if any(frames[name] is not outputs.frames.get(name) for name in frames):
         outputs = replace(outputs, frames=frames, plan=QueryPlan())
@@ -174,7 +169,9 @@ def _probe(spec: Pipeline, txn_time: datetime | Column, good: DataFrame) -> Fram
 
 def _checked_outputs(spec: Pipeline, records: DataFrame) -> Outputs:
     if function := spec.load_transform():
-        return FrameFunction(spec, function)(records)
+        outputs = FrameFunction(spec, function)(records)
+        check_dates(spec, outputs.plan.analyzed)
+        return outputs
     # SQL was validated with the spec.
     frames = run_statements(spec, records)
     return Outputs(frames, unnumbered=frozenset(name for name in frames if needs_numbering(spec, name)))
