@@ -473,8 +473,8 @@ EXPLAINED = (
     Explanation(
         errors.BatchDependent,
         "The transform's rows for a record depend on the batch or the attempt.",
-        "The transform deduplicates, ranks, aggregates or joins across records, or uses the clock or random values, "
-        "so a retry or replay would give other rows.",
+        "The transform deduplicates, ranks, aggregates or joins across records, or uses Python's clock or random "
+        "values, so a retry or replay would give other rows.",
         "the slice is rejected and nothing is committed; the pipeline halts after `max_failures` runs",
         (
             "Use the alternative in the message, and check the transform with `ratchet preview NAME`.",

@@ -4,10 +4,8 @@ import json
 from functools import partial
 
 import pytest
-from pyspark.sql import functions as F
 
 from ratchet import Accumulate, Append, Sql
-from ratchet.errors import TransformError
 from ratchet.operate.verify import recompute
 from ratchet.protocol.commit import commit
 from ratchet.spark import slice as slices
@@ -15,7 +13,8 @@ from ratchet.spark.batch_limits import batch_limits
 from ratchet.spark.execution import frame_lane, intake
 from ratchet.spark.execution.record_cache import RecordCache
 
-from .rig import SINK, numbered, spec_of
+from .jobs import plain, raw
+from .rig import numbered, spec_of
 from .test_kept_records import kept_records, query, run
 
 BYTES = "spark.sql.execution.arrow.maxBytesPerBatch"
@@ -36,18 +35,13 @@ def omitted(monkeypatch):
     return calls
 
 
-def orders(df):
-    lines = df.drop("_n").select("*", F.posexplode("items").alias("_n", "item"))
-    return {"orders": df, "lines": lines, "total": lines}
-
-
 @pytest.mark.all(except_first=True)
 @pytest.mark.parametrize(
     ("transform", "options"),
     [
         (Sql(orders="select a from records", lines=LINES, total=LINES), {"private": True}),
-        (orders, {}),
-        (orders, {"reader": "spark"}),
+        (plain.orders, {}),
+        (plain.orders, {"reader": "spark"}),
     ],
 )
 def test_bad_records_and_rows_with_several_sinks(rig, monkeypatch, omitted, transform, options):
@@ -70,43 +64,14 @@ def test_bad_records_and_rows_with_several_sinks(rig, monkeypatch, omitted, tran
     assert not recompute(rig.ledger, spec, partial(slices.recompute, rig.spark, spec, servers=rig.servers)).faults
 
 
-def by_star(df):
-    value = F.get_json_object(F.to_json(F.struct("*")), "$._record.value")
-    return {SINK: df.withColumn("b", F.unbase64(value).cast("string"))}
-
-
-def by_python(df):
-    return by_star(df.mapInArrow(lambda batches: batches, df.schema))
-
-
-def by_checkpoint(df):
-    return by_star(df.localCheckpoint(eager=False))
-
-
-def after_an_action(df):
-    df.first()
-    return by_star(df)
-
-
 @pytest.mark.slow
 @pytest.mark.all(except_first=True)
-@pytest.mark.parametrize("transform", [by_star, by_python, by_checkpoint, after_an_action])
+@pytest.mark.parametrize("transform", [raw.by_name, raw.by_python, raw.by_checkpoint, raw.after_an_action])
 def test_transform_can_read_the_raw_record(rig, transform):
     topic = rig.topic()
     rig.send(topic, *numbered([1, 2]))
     run(rig, spec_of(topic, transform, keep_records="forever"))
     assert query(rig, "select b from rows") == [('{"a": 1}',), ('{"a": 2}',)]
-
-
-@pytest.mark.slow
-def test_omitted_record_is_never_read_as_null(rig, monkeypatch):
-    monkeypatch.setattr(frame_lane.QueryPlan, "may_evaluate", lambda *_: False)
-    topic = rig.topic()
-    rig.send(topic, *numbered([1]))
-    spec = spec_of(topic, by_star)
-    with pytest.raises(TransformError, match="did not cache _record"):
-        rig.run(spec, *rig.begin(spec))
-    assert rig.run(spec, rig.retry(spec)).sinks[SINK].rows == 1
 
 
 def test_lost_cache_doubles_nothing(rig, monkeypatch):

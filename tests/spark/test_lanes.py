@@ -150,7 +150,7 @@ def loses_the_offset(df: pa.Table) -> dict[str, pa.Table]:
 
 
 def changes_a_type(df: pa.Table) -> dict[str, pa.Table]:
-    return {SINK: df.set_column(df.schema.get_field_index("a"), "a", df.column("a").cast(pa.int64()))}
+    return {SINK: df.set_column(df.schema.get_field_index("a"), "a", pa.repeat(2**31, df.num_rows))}
 
 
 def returns_another_sink(df: pa.Table) -> dict[str, pa.Table]:
@@ -169,7 +169,7 @@ def returns_a_batch(df: pa.Table) -> dict[str, object]:
         (refuses, Refused, "these records are no good"),
         (loses_a_column, TransformError, "'b' is declared"),
         (loses_the_offset, TransformError, "hidden column _offset"),
-        (changes_a_type, TransformError, "is declared int, but .* returned bigint"),
+        (changes_a_type, TransformError, "declares int. The value is out of range"),
         (returns_another_sink, TransformError, "rowz"),
         (returns_a_batch, TransformError, "int for sink 'rows', not a Table"),
     ],

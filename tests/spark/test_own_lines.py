@@ -10,7 +10,7 @@ from pyspark.sql import functions as F
 
 from ratchet import Append
 from ratchet.errors import TransformError
-from ratchet.spark.execution import failing_record
+from ratchet.transforms import positions
 from tests.spark.rig import SINK, numbered, spec_of
 
 
@@ -95,7 +95,7 @@ def test_what_a_transform_raises_is_told_with_the_persons_own_line(rig, transfor
     "is_private", [pytest.param(False, marks=pytest.mark.slow), pytest.param(True, marks=pytest.mark.all)]
 )
 def test_error_of_a_udf_names_the_first_failing_record(rig, monkeypatch, is_private):
-    monkeypatch.setattr(failing_record, "SECONDS", 600)
+    monkeypatch.setattr(positions, "SEARCH_SECONDS", 600)
     topic = rig.topic(2)
     rig.send(topic, *numbered(range(5)))
     rig.send(topic, *numbered(range(100, 110)), partition=1)

@@ -218,11 +218,12 @@ def test_it_rejects_what_the_run_rejects(rig, transform, message):
         rig.check(spec, work, rig.run(spec, work))
 
 
-def test_it_accepts_duplicates_that_the_sink_merges(rig):
+def test_it_refuses_duplicates_that_the_sink_would_merge(rig):
     topic = rig.topic()
     rig.send(topic, *numbered([1, 2]))
     spec = spec_of(topic, repeats, "a int", [Accumulate(SINK, sum="a int")])
-    assert len(look(rig, spec).sinks[SINK]) == 4
+    with pytest.raises(TransformError, match="repeats the record at partition 0, offset 0"):
+        look(rig, spec)
 
 
 def broken(records: pa.Table) -> dict[str, pa.Table]:

@@ -58,9 +58,18 @@ def replaced_rate(df):
     return stored(with_rates(df, "decimal(12,6)").withColumn("fx", F.col("rate") * F.col("fx")), "fx")
 
 
-def replaced_narrowed_rate(df):
-    product = F.col("rate") * F.col("fx").cast("decimal(12,6)")
+def replaced_factor(df):
+    return stored(with_rates(df, "decimal(12,6)").withColumn("fx", F.col("a") * F.col("fx")), "fx")
+
+
+def replaced_narrowed_factor(df):
+    product = F.col("a").cast("decimal(20,8)") * F.col("fx").cast("decimal(12,6)")
     return stored(with_rates(df, "decimal(12,6)").withColumn("fx", product), "fx")
+
+
+def unaliased_branch(df):
+    first = df.where("qty = 0").select(F.col("rate").cast("decimal(38,6)").alias("x"))
+    return stored(first.union(df.select(F.col("a") / F.col("b"))), "x")
 
 
 def short_rate(df):
@@ -106,6 +115,7 @@ def quotient(dividend, divisor, places):
         (joined_factor, "-0.375"),
         (replaced_operands, "-0.000375"),
         (second_branch, "-0.000375"),
+        (unaliased_branch, "-0.000375"),
     ],
 )
 def test_only_a_value_that_loses_digits_fails(session, transform, usual):
@@ -129,6 +139,10 @@ def test_only_a_value_that_loses_digits_fails(session, transform, usual):
         (total("try_divide(a, qty - 3)"), None),
         (total("cast(qty as double) / 4"), Decimal("0.75")),
         (short_rate, Decimal("0.000123") * RATES["0.00000123"]),
+        (replaced_rate, Decimal("0.000123") * RATES["0.00000123"]),
+        (total("sqrt(qty + 1) / log(2, qty + 13)"), Decimal("0.5")),
+        (total("array(rate)[0] / array(rate)[0]"), 1),
+        (total("a", where="rate / (qty + 4) < a"), Decimal("0.01")),
         (unused_quotient, Decimal("0.01")),
         (many_steps, Decimal("0.01")),
     ],
@@ -151,9 +165,9 @@ def test_sum_fails_if_it_loses_its_last_digit(session):
 
 @pytest.mark.slow
 def test_operand_that_cannot_be_read_fails_until_it_is_narrowed(session):
-    with pytest.raises(TransformError, match="Spark may round the product of rate"):
-        totals(session, replaced_rate, SMALL)
-    assert totals(session, replaced_narrowed_rate, SMALL) == [Decimal("0.000123") * RATES["0.00000123"]]
+    with pytest.raises(TransformError, match="Spark may round the product of a"):
+        totals(session, replaced_factor, SMALL)
+    assert totals(session, replaced_narrowed_factor, SMALL) == [Decimal("0.01") * RATES["0.00000123"]]
 
 
 def test_job_fails_until_the_factor_is_narrowed(rig):

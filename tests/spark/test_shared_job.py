@@ -63,6 +63,11 @@ def with_collected_time(records):
     return {SINK: rows, "sums": rows}
 
 
+def with_sparks_clock(records):
+    rows = records.withColumn("at", F.current_timestamp())
+    return {SINK: rows, "sums": rows}
+
+
 def load(rig, transform, *last):
     """Commit three transactions, each with a dead letter, and return the spec with another transform."""
     topic = rig.topic()
@@ -135,7 +140,15 @@ def test_failures_are_left_to_separate_jobs(rig):
 
 
 @pytest.mark.all
-def test_collected_time_is_each_transactions_own(rig):
-    spec = load(rig, with_collected_time)
+@pytest.mark.parametrize(
+    "transform",
+    [
+        with_collected_time,
+        with_sparks_clock,
+        Sql(rows="select a, now() as at from records", sums="select a from records"),
+    ],
+)
+def test_time_is_each_transactions_own(rig, transform):
+    spec = load(rig, transform)
     results = differences(rig.ledger, spec, DryRuns(rig.spark, spec, rig.servers), *TXIDS)
     assert [(each.fails, each.sinks[0].changed) for each in results] == [(None, 0)] * 3

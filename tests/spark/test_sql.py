@@ -21,7 +21,7 @@ from ratchet.protocol.commit import commit
 from ratchet.protocol.votes import cast_vote
 from ratchet.spark.slice import recompute
 from ratchet.spark.trial import failing
-from ratchet.spec import functions
+from ratchet.spec import clock, functions
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.testing import check
 from tests.ledger.guides.example import blocks_of
@@ -262,10 +262,8 @@ def test_the_lists_of_functions_are_those_of_spark():
     assert set(said["random"]) <= known and "rand" in said["random"]
     # None of them is a word that Spark does not know, but those that it knows without parentheses alone.
     every = {name for names in groups.values() for name in names}
-    refused = (
-        known | functions.WINDOWS | functions.GENERATORS | functions.CLOCKS | functions.PLACES | functions.SESSIONS
-    )
-    refused |= functions.OUTSIDE | functions.TIME_WINDOWS | functions.FEWEST.keys()
+    refused = known | functions.WINDOWS | functions.GENERATORS | functions.PLACES | functions.SESSIONS
+    refused |= functions.OUTSIDE | functions.TIME_WINDOWS | functions.TIMES_OF_DAY | clock.CLOCKS.keys()
     assert refused - every == {"localtime"}
 
 

@@ -181,8 +181,8 @@ def loses_a_column(df):
 
 
 def loses_the_offset(df):
-    df.drop("_offset").createOrReplaceTempView("rest")
-    return {SINK: df.sparkSession.table("rest")}
+    df.createOrReplaceTempView("rest")
+    return {SINK: df.sparkSession.sql("select _partition, a, b from rest")}
 
 
 def changes_a_type(df):

@@ -30,13 +30,12 @@ from ratchet.formats.measures import Counts, key_and_header_bytes, lengths
 from ratchet.formats.port import AmbiguousValue, Decoded, TooManyRows, Use
 from ratchet.formats.topic_decoder import TopicDecoder
 from ratchet.formats.wrappers import advice
-from ratchet.spec import code
 from ratchet.spec.columns import TXN_TIME, Column, RecordPart
 from ratchet.spec.format_options import with_options
+from ratchet.spec.metadata import named_metadata
 from ratchet.spec.owners import owner_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
-from ratchet.spec.sql import Sql
 from ratchet.spec.types import Integer, Map
 from ratchet.spec.types import Json as JsonType
 from ratchet.values.arrow import arrow_type
@@ -386,9 +385,7 @@ def needs_value_in_every_row(spec: Pipeline) -> bool:
     """Return whether the transform may read `_record`. Its dead letters get the value from their record's first row."""
     if spec.transform is None or not spec.source.value.may_give_several_rows:
         return False
-    if isinstance(spec.transform, Sql):
-        return spec.transform.may_read("_record")
-    return code.mentions(spec.transform.partition(":")[0], "_record")
+    return "_record" in named_metadata(spec)
 
 
 def private_error(error: str, types: Mapping[str, object]) -> str:

@@ -121,7 +121,7 @@ def _decoded(logs: Iterable[bytes]) -> Iterator[_Runs]:
     import pyarrow.parquet as pq
 
     stored = [pq.ParquetFile(pa.BufferReader(each)).read() for each in logs]
-    if not stored:
+    if not any(map(len, stored)):
         return
     partition, n, first, length = (column.to_numpy() for column in pa.concat_tables(stored).columns)
     order = np.lexsort((first, n, partition))

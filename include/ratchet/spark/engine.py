@@ -6,7 +6,7 @@ import os
 import secrets
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from uuid import uuid4
 
@@ -21,15 +21,15 @@ from ratchet.source.properties import login_modules
 from ratchet.spark import failure, plan_cache
 from ratchet.spark.batch_limits import BATCH_SETTINGS
 from ratchet.spark.cache_markers import release_lost
+from ratchet.spark.execution.environment import Environment as TransformEnvironment
 from ratchet.spark.sessions import Registry, shared_ids
 from ratchet.spark.shipping.sender import send_with_session
-from ratchet.spark.shipping.snapshot import modules_for, packages_of
+from ratchet.spark.shipping.snapshot import imported_afresh, modules_for, packages_of
 from ratchet.spark.shipping.unpickling import CONNECT_MODE
 from ratchet.spark.upload.layers import Environment
 from ratchet.spark.upload.probe import bare_executors, has_reloading_workers
 from ratchet.spark.upload.uploader import Uploader
 from ratchet.spec.code import library_hash
-from ratchet.spec.imported import require_unchanged
 from ratchet.spec.pipeline import Pipeline
 from ratchet.transforms.kinds import Kind, kind_of
 
@@ -144,22 +144,22 @@ def prepared_session(
         is_own, is_large = needs_own_session(spec), plan_cache.would_fill(packages)
         # Evicting plans or changing batch limits in a shared session would disturb the other jobs in it.
         is_lent = is_own or kind_of(spec).only_spark is not None
-        if is_own:
-            # This transform runs here, not in the workers.
-            require_unchanged(spec.name, modules_for(spec))
         if is_lent:
             opening = _lent_session(registry, url, spec.name, preview_key or spec.code_hash + version)
         else:
             key = preview_key or version or spec.worker_code_hash
             opening = shared_session(url, spec.name, key, cache_plans=not is_large)
         watch = uploader.watching if uploader else nullcontext
-        with opening as session:
+        with opening as session, ExitStack() as stack:
             if uploader:
                 with watch(), _preparing(url, spec.name):
                     uploader.prepare(session)
-            send_with_session(session, packages, preview=preview and not uploader)
-            # A module that needs the session is imported here.
-            kind_of(spec)
+            send_with_session(session, spec, packages, preview=preview and not uploader)
+            if is_own:
+                # This transform runs here, not in the workers. Its module may use the session as it is imported.
+                with TransformEnvironment(spec, session).active():
+                    stack.enter_context(imported_afresh(spec))
+                    kind_of(spec)
             yield session, watch
             if is_lent and is_large:
                 plan_cache.evict(session)

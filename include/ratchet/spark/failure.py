@@ -35,7 +35,7 @@ from ratchet.errors import (
     TransformError,
     UnknownTopic,
 )
-from ratchet.spark.udfs.values import UdfError
+from ratchet.transforms.conversion import ConversionError
 from ratchet.values.own_code import Frame, frames_of, is_of_library, listed, own_frames, package_of, place
 from ratchet.values.withheld import named, place_of
 
@@ -123,7 +123,7 @@ def explained(where: str, transform: str, check_topic: Callable[[], None], priva
                 ) from error
             why = f"{transform} raised {told}" if _is_of_python(error, package) else f"the job failed: {told}"
             kind, message = _last_raised(error) if isinstance(error, PythonException) else ("", "")
-            if kind == f"{UdfError.__module__}.{UdfError.__name__}":
+            if kind == f"{ConversionError.__module__}.{ConversionError.__name__}":
                 why = message
             where = ", ".join((where, *getattr(error, "__notes__", ())))
         else:
@@ -190,7 +190,7 @@ def is_of_the_engine(error: Exception) -> bool:
 def is_of_a_udf(error: PythonException) -> bool:
     """Return whether a worker's error comes from a user's function or its result, rather than from ratchet's tasks."""
     kind = _last_raised(error)[0]
-    is_own = kind.startswith("ratchet.") and kind != f"{UdfError.__module__}.{UdfError.__name__}"
+    is_own = kind.startswith("ratchet.") and kind != f"{ConversionError.__module__}.{ConversionError.__name__}"
     return bool(kind) and not is_own and not is_of_the_engine(error)
 
 

@@ -39,11 +39,6 @@ class QueryPlan:
         _, analyzed, optimized, *_ = *_SECTIONS.split(text, maxsplit=2), "", ""
         return cls(analyzed, optimized)
 
-    def may_evaluate(self, literal: str) -> bool:
-        """Return whether an expression with this literal may remain after Spark has pruned unused columns."""
-        is_incomplete = TRUNCATED.search(self.optimized) or re.search("LogicalRDD|ExternalRDD", self.optimized)
-        return not self.optimized or literal in self.optimized or bool(is_incomplete)
-
     def outputs(self, count: int) -> list[Node]:
         """Return the analyzed plan of each output, or raise Refusal."""
         # The first line is the schema.

@@ -1,12 +1,13 @@
 """Finds arithmetic that Spark rounds to fewer decimal places than a cast of its result asks for.
 
-Spark gives a result of more than 38 digits as few as six places. That is harmless while the value has no more, so the
-plan only selects the operations. Spark supplies their types, and the values of each row decide.
+Spark gives a quotient, or a result of more than 38 digits, as few as six places. That is harmless while the value has
+no more, so the plan only selects the operations. Spark supplies their types, and the values of each row decide.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from ratchet.sinks.lookup import sinks_of
@@ -55,15 +56,21 @@ class Rounding:
             f"the result, such as {example}, or accept the loss with round(…, %<s)"
         )
         is_rounded = f"{kept} < {self.scale} and {result} is not null and not ({is_exact})"
+        if not self.term.sql(names):
+            # An unknown operand may be short, or no decimal. Beside one of 38 digits, Spark must give up places anyway.
+            known = next(filter(None, (each.sql(names) for each in self.term.inputs)), "null")
+            is_rounded += f" and typeof({known}) like 'decimal(38,%'"
         return f"if({is_rounded}, format_string('{message}', {kept}), null)"
 
 
-def roundings(call: Term) -> list[Rounding]:
-    """Return the operations whose digits reach a call, if it asks for more places than Spark always keeps."""
-    if (scale := _scale(call)) is None or scale <= _MIN_SCALE:
-        return []
-    terms = call.sources(lambda term: term.is_numeric and _scale(term) is None)
-    return [Rounding(term, scale) for term in terms if term.function in _RESULTS]
+def roundings(calls: Sequence[Term]) -> Iterator[Rounding]:
+    """Yield the operations whose digits reach a call that asks for more places than Spark always keeps."""
+    # Spark itself casts the sides of a comparison.
+    compared = {side for call in calls for each in call.inputs if each.is_comparison for side in each.inputs}
+    for call in (each for each in calls if each not in compared):
+        if (scale := _scale(call)) is not None and scale > _MIN_SCALE:
+            terms = call.sources(lambda term: term.is_numeric and _scale(term) is None)
+            yield from (Rounding(term, scale) for term in terms if term.function in _RESULTS)
 
 
 def _scale(call: Term) -> int | None:

@@ -198,10 +198,11 @@ def _frame_rows(
     schema = StructType(good_fields(spec.source)).add("_error", StringType()).add(_TIME, TimestampType())
     decoded = _numbers(spark, len(paths)).mapInArrow(checked(_DecodingTask(paths), spec), schema)
     # The checks of plans recognize the records by the alias that a computed column gets.
-    good, time = valid_rows(decoded), F.coalesce(_TIME)
-    outputs, tallies = frame_lane.apply_transform(spec, time, good), [result.tally for *_, result in done]
+    good, tallies = valid_rows(decoded), [result.tally for *_, result in done]
+    outputs = frame_lane.apply_transform(spec, paths[0].txn_time, good, times=F.coalesce(_TIME))
     records = sum(sum(tally.records.values()) for tally in tallies)
-    if outputs.sets_positions:
+    # Spark's clock is a literal in the plan, so it can be the time of only one transaction.
+    if outputs.sets_positions or outputs.reads_clock:
         return None
     if kind_of(spec) is Kind.FRAMES:
         batch = Coverage.sized(records, set[str]().union(*(tally.null_columns for tally in tallies)))

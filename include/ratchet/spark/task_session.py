@@ -13,6 +13,7 @@ from ratchet.protocol.versions.code_versions import imports_hash
 from ratchet.source.client_pool import ClientPool
 from ratchet.spark import failure
 from ratchet.spark.engine import Watch, needs_own_session, prepared_session, session_for
+from ratchet.spark.shipping.sender import separate_job
 from ratchet.spec.pipeline import Pipeline
 
 MAX_AGE_SECONDS = 30
@@ -38,7 +39,7 @@ class TaskSession:
             return
         session, watch = self._acquire(kafka)
         try:
-            with watch():
+            with watch(), separate_job():
                 yield session
         finally:
             with self._changed:

@@ -30,6 +30,7 @@ from ratchet.spark.version_check import RELOADS
 
 LIBRARIES = (
     "pandas",
+    "time_machine",
     "ratchet.api",
     "ratchet.spark.execution.frame_lane",
     "ratchet.spark.execution.worker_lane",

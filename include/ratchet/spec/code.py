@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
@@ -110,12 +109,6 @@ def data_hashes(modules: Sequence[str]) -> tuple[str, str]:
     return hash_packages(own, set()), hash_packages(sources.keys() - own, own)
 
 
-def mentions(module: str, word: str) -> bool:
-    """Return whether the source of a module, or of the local modules that it imports, contains a word."""
-    files = (_file(name, {}) for name in local_modules(module))
-    return any(re.search(rf"\b{word}\b".encode(), file.read_bytes()) for file in files if file and file.is_file())
-
-
 def source_file(module: str) -> Path | None:
     """Return the file from which Python would import a module, without importing it."""
     file = _file(module, {})
@@ -164,12 +157,12 @@ def _imports(source: bytes, package: str) -> frozenset[str]:
         if isinstance(node, ast.Import):
             names |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom):
-            whole = imported_module(node, package)
+            whole = _imported_module(node, package)
             names |= {whole} | {f"{whole}.{alias.name}" for alias in node.names}
     return frozenset(names)
 
 
-def imported_module(node: ast.ImportFrom, package: str) -> str:
+def _imported_module(node: ast.ImportFrom, package: str) -> str:
     """Return the absolute name of the module from which a statement in `package` imports."""
     above = package.rsplit(".", node.level - 1)[0] if node.level else ""
     return ".".join(filter(None, (above, node.module)))

@@ -29,7 +29,8 @@ GENERATORS = frozenset(
     """.split()
 )
 """Functions that produce several rows from one."""
-CLOCKS = frozenset("curdate current_date current_time current_timestamp localtime localtimestamp now".split())
+TIMES_OF_DAY = frozenset({"current_time", "localtime"})
+"""The clocks that `spec.clock` does not replace, because Spark has no type for them by default."""
 CHANCE = frozenset("rand randn random randstr shuffle uniform uuid".split())
 PLACES = frozenset(
     "input_file_block_length input_file_block_start input_file_name monotonically_increasing_id "
@@ -41,8 +42,6 @@ SESSIONS = frozenset(
 OUTSIDE = frozenset("java_method reflect try_reflect".split())
 TIME_WINDOWS = frozenset("session_window window window_time".split())
 
-FEWEST = {"unix_timestamp": 1, "aes_encrypt": 5}
-"""The minimum number of arguments with which a function uses neither the current time nor a random vector."""
 NOW = frozenset({"now", "today", "tomorrow", "yesterday"})
 """Strings that Spark resolves against the current time when casting to a date or timestamp."""
 MAKES_TIME = frozenset(
@@ -57,23 +56,26 @@ SUMS_BELONG_TO_SINKS = (
     "a statement processes each record independently. Use Accumulate for sums and counts, or Upsert for the latest "
     "row per key"
 )
-CLOCK = "the current time changes between attempts. Use _txn_time, which is the same in every attempt and replay"
-NO_PARENTHESES = CLOCKS | SESSIONS
+CLOCK = (
+    "the current time changes between attempts. Use _txn_time, or call current_timestamp() while the transform runs; "
+    "both give the transaction's time"
+)
+NO_PARENTHESES = TIMES_OF_DAY | SESSIONS
 """Functions that can be called without parentheses, unless a column has the same name."""
 
 _INSTEAD = (
     (AGGREGATES, SUMS_BELONG_TO_SINKS),
     (WINDOWS, "window functions depend on which records share a slice. Compute each row from a single record"),
-    (CLOCKS, CLOCK),
+    (TIMES_OF_DAY, CLOCK),
     (
         CHANCE,
         "the value changes between attempts. Derive it from the record, for example md5(concat_ws('-', _partition, "
-        "_offset))",
+        "_offset)), and for an exploded row also from the index that posexplode gives",
     ),
     (
         PLACES,
-        "the value depends on how Spark splits the input, which can change between attempts. Use _partition, _offset "
-        "and _n to identify a row",
+        "the value depends on how Spark splits the input, which can change between attempts. Identify a row by "
+        "_partition, _offset and _n, and an exploded row also by the index from posexplode",
     ),
     (SESSIONS, "the value depends on the Spark session. Use a literal instead"),
     (OUTSIDE, "Spark cannot tell whether the result is deterministic. Use a DataFrame transform"),

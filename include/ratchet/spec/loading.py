@@ -12,7 +12,6 @@ from typing import cast
 
 from ratchet.errors import SpecError
 from ratchet.spec import project
-from ratchet.spec.imported import recording_imports
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.reference import import_user_module
 
@@ -124,8 +123,7 @@ def modules() -> list[str]:
 def _read(where: str) -> list[Pipeline]:
     """A module's PIPELINE, or else its PIPELINES; SpecError if they have other types, or it cannot be imported."""
     try:
-        with recording_imports():
-            module = import_user_module(where)
+        module = import_user_module(where)
         spec, listed = getattr(module, "PIPELINE", None), getattr(module, "PIPELINES", ())
     except SpecError:
         raise

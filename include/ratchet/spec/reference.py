@@ -13,6 +13,7 @@ from pydantic import AfterValidator, BeforeValidator, Field
 
 from ratchet.errors import OtherCode, SpecError
 from ratchet.spec.udfs import defer_udfs
+from ratchet.spec.user_modules import IMPORTING
 
 _REFERENCE = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_]\w*")
 _NO_SESSION = re.compile(
@@ -55,7 +56,8 @@ TimeLimit = Annotated[timedelta, Field(gt=timedelta(0), le=timedelta(days=1))]
 def import_user_module(name: str) -> ModuleType:
     """Import a spec, a transform or other code of the user's. Its UDFs need no Spark session yet."""
     defer_udfs()
-    return importlib.import_module(name)
+    with IMPORTING:
+        return importlib.import_module(name)
 
 
 def load(reference: str, field: str, *, private: bool = False) -> Any:

@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ratchet.errors import SpecError
-from ratchet.spec.functions import CLOCK, FEWEST, MAKES_TIME, NOW, instead_of
+from ratchet.spec.functions import CLOCK, MAKES_TIME, NOW, instead_of
 from ratchet.spec.tokens import Token, place
 
 NO_QUERY = "joins, subqueries and other tables are not supported. Use a DataFrame transform for lookups"
 _NO_WINDOW = "window functions depend on which records share a slice. Use a sink to combine records"
-_NONDETERMINISTIC = {
-    "aes_encrypt": "the result changes between attempts. Pass an initialization vector derived from the record",
-    "unix_timestamp": CLOCK,
-}
+_RANDOM_VECTOR = "the result changes between attempts. Pass an initialization vector derived from the record"
+_ARGUMENTS_WITH_VECTOR = 5
 
 
 def refused(text: str, token: Token, why: str) -> SpecError:
@@ -38,8 +36,8 @@ def refuse(text: str, tokens: Sequence[Token]) -> None:
         if name == "identifier":
             raise refused(text, token, "dynamic identifiers are not supported. Write the name directly")
         why = instead_of(name)
-        if why is None and name in FEWEST and _arguments(tokens[i + 1 :]) < FEWEST[name]:
-            why = _NONDETERMINISTIC[name]
+        if why is None and name == "aes_encrypt" and _arguments(tokens[i + 1 :]) < _ARGUMENTS_WITH_VECTOR:
+            why = _RANDOM_VECTOR
         if why is None and token.kind == "string" and _is_now(tokens, i):
             why = CLOCK
         if why is not None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import pairwise
 from typing import Annotated
 
 from pydantic import Field, field_validator
@@ -13,7 +12,6 @@ from ratchet.spec.declaration import Declaration
 from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.source import Topic
 from ratchet.spec.statement import RECORDS, statement_of
-from ratchet.spec.tokens import tokens_of
 
 
 class Sql(Declaration, frozen=True):
@@ -48,16 +46,6 @@ class Sql(Declaration, frozen=True):
                 message = f"statement {name!r}, {error}".encode(errors="backslashreplace").decode()
                 raise ValueError(message) from None
         return given
-
-    def may_read(self, column: str) -> bool:
-        """Return whether a statement names a lowercase column, or passes all columns to a function with a star."""
-        return any(
-            column in token.text.lower()
-            or token.text.lower() == "identifier"
-            or (token.text == "*" and token.depth > 0 and before.text in ("(", ",", "."))
-            for text in self.statements.values()
-            for before, token in pairwise(tokens_of(text))
-        )
 
     def misfits(self, source: Topic, sinks: Sequence[DeclaredSink], beside: str) -> Iterator[str]:
         """Yield each mismatch with the source or sinks. `beside` names the statement that needs no sink."""

@@ -15,7 +15,7 @@ from itertools import pairwise
 from ratchet.errors import SpecError
 from ratchet.spec.functions import GENERATORS, NO_PARENTHESES, SUMS_BELONG_TO_SINKS, instead_of
 from ratchet.spec.refusals import NO_QUERY, refuse, refused
-from ratchet.spec.tokens import Token, place, tokens_of
+from ratchet.spec.tokens import Token, ends_value, place, tokens_of
 
 RECORDS = "records"
 """The table name for the records. The topic's name also works."""
@@ -35,11 +35,6 @@ _CLAUSES = {
     **dict.fromkeys("INTERSECT EXCEPT MINUS JOIN INNER LEFT RIGHT FULL CROSS NATURAL SEMI ANTI".split(), NO_QUERY),
 }
 """The error message for each unsupported clause, by its first keyword."""
-_NEEDS_OPERAND = set(
-    "ALL AND AS BETWEEN CASE DISTINCT DIV ELSE ESCAPE FROM ILIKE IN IS LIKE NOT OR REGEXP RLIKE SELECT THEN WHEN "
-    "WHERE".split()
-)
-"""Keywords that need an operand, so the next word is neither an alias nor the start of a clause."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +60,9 @@ class Statement:
     returns: frozenset[str] | None
     """The lowercase output column names, if all are known without Spark."""
     bare: tuple[tuple[str, str], ...]
-    """The position and text of words that read the clock or session, unless a column has that name."""
+    """The position and text of words that read the time of day or the session, unless a column has that name."""
+    generated: frozenset[str]
+    """The lowercase columns that the lateral views name."""
 
     def misfit(self, topics: Sequence[str], columns: Sequence[str]) -> str | None:
         """Return a one-line reason why the statement cannot run on these topics and columns, or None."""
@@ -113,6 +110,7 @@ class _Parser:
         names = [_names_of(self._text, item) for item in items]
         known = [name for name, _ in names]
         calls = [a.name for a, b in pairwise(self._tokens) if a.name and b.text == "("]
+        generated = frozenset(column.lower() for _, _, columns in views for column in columns)
         return Statement(
             relation=relation,
             alias=alias,
@@ -122,7 +120,8 @@ class _Parser:
             makes_rows=bool(views) or any(call.lower() in GENERATORS for call in calls),
             made=frozenset(name for _, made in names for name in made if name in MADE),
             returns=None if None in known else frozenset(name.lower() for each in known for name in each or ()),
-            bare=tuple(self._bare({column.lower() for _, _, columns in views for column in columns})),
+            bare=tuple(self._bare(generated)),
+            generated=generated,
         )
 
     def _items(self) -> list[list[Token]]:
@@ -213,7 +212,7 @@ class _Parser:
         if not condition:
             raise self._error("expected a condition after this")
         for before, token in pairwise(condition):
-            if token.keyword in _CLAUSES and not token.depth and _is_value(before):
+            if token.keyword in _CLAUSES and not token.depth and ends_value(before):
                 raise refused(self._text, token, _CLAUSES[token.keyword])
         return condition
 
@@ -229,11 +228,11 @@ class _Parser:
             text = text[: alias.start] + " " * (dot.end - alias.start) + text[dot.end :]
         return text
 
-    def _bare(self, made: set[str]) -> Iterator[tuple[str, str]]:
+    def _bare(self, made: frozenset[str]) -> Iterator[tuple[str, str]]:
         for i, token in enumerate(self._tokens):
             before, following = self._tokens[i - 1], self._tokens[i + 1 : i + 2]
             is_word = token.keyword.lower() in NO_PARENTHESES - made
-            if not is_word or before.text == "." or before.keyword == "AS" or _is_value(before):
+            if not is_word or before.text == "." or before.keyword == "AS" or ends_value(before):
                 continue
             if not following or following[0].text not in ("(", "."):
                 yield place(self._text, token.start), token.text
@@ -291,7 +290,7 @@ def _names_of(text: str, item: Sequence[Token]) -> tuple[list[str] | None, list[
         known = made = [last.name]
     elif last.text == ")" and (opens := _opens(item)) and item[opens - 1].keyword == "AS":
         known = made = [token.name for token in item[opens + 1 : -1] if token.name]
-    elif last.name and last.name.startswith("_") and before and _is_value(before):
+    elif last.name and last.name.startswith("_") and before and ends_value(before):
         made = [last.name]
     for name in made:
         if name.startswith("_") and name not in MADE:
@@ -306,8 +305,3 @@ def _names_of(text: str, item: Sequence[Token]) -> tuple[list[str] | None, list[
 def _opens(item: Sequence[Token]) -> int:
     """Return the index of the parenthesis that the item's last token closes."""
     return max(i for i, token in enumerate(item) if token.text == "(" and token.depth == item[-1].depth)
-
-
-def _is_value(token: Token) -> bool:
-    """Whether the token ends a value, so that the next word is an alias or starts a clause."""
-    return token.kind != "other" and token.keyword not in _NEEDS_OPERAND or token.text in (")", "]")

@@ -19,6 +19,11 @@ _TOKEN = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 )
+_NEEDS_OPERAND = set(
+    "ALL AND AS BETWEEN BY CASE DISTINCT DIV ELSE ESCAPE FROM HAVING ILIKE IN IS LIKE NOT ON OR REGEXP RLIKE SELECT "
+    "THEN WHEN WHERE".split()
+)
+"""Keywords that need an operand, so the next word is neither an alias nor the start of a clause."""
 _COMMENT_EDGE = re.compile(r"/\*|\*/")
 
 
@@ -50,9 +55,17 @@ class Token:
         return self.text.upper() if self.kind == "word" else ""
 
 
-def tokens_of(text: str) -> tuple[Token, ...]:
-    """Return all tokens. Raises SpecError with the position of an unclosed string, comment or parenthesis."""
-    return tuple(_tokens(text))
+def tokens_of(text: str, *, hints: bool = False) -> tuple[Token, ...]:
+    """Return all tokens. Raises SpecError with the position of an unclosed string, comment or parenthesis.
+
+    With `hints`, a hint is dropped like a comment, and otherwise it is an error.
+    """
+    return tuple(_tokens(text, hints))
+
+
+def ends_value(token: Token) -> bool:
+    """Whether the token ends a value, so that the next word is an alias or starts a clause."""
+    return token.kind != "other" and token.keyword not in _NEEDS_OPERAND or token.text in (")", "]")
 
 
 def place(text: str, at: int) -> str:
@@ -61,14 +74,14 @@ def place(text: str, at: int) -> str:
     return f"line {line}, character {at - text.rfind(chr(10), 0, at)}"
 
 
-def _tokens(text: str) -> Iterator[Token]:
+def _tokens(text: str, hints: bool) -> Iterator[Token]:
     at, opened = 0, list[int]()
     while at < len(text):
         match = _TOKEN.match(text, at)
         assert match is not None
         kind, lexeme = str(match.lastgroup), match.group()
         if kind == "comment":
-            at = _comment_end(text, at)
+            at = _comment_end(text, at, hints)
             continue
         if kind == "other" and lexeme in "'\"`":
             raise SpecError(f"{place(text, at)}: the {lexeme} is not closed")
@@ -85,9 +98,9 @@ def _tokens(text: str) -> Iterator[Token]:
         raise SpecError(f"{place(text, opened[-1])}: the ( is not closed")
 
 
-def _comment_end(text: str, start: int) -> int:
+def _comment_end(text: str, start: int, hints: bool) -> int:
     """Return the end of a comment, which may contain nested comments."""
-    if text.startswith("/*+", start):
+    if text.startswith("/*+", start) and not hints:
         raise SpecError(
             f"{place(text, start)}: hints are not supported because they can separate the rows of a record. Remove "
             "the hint"

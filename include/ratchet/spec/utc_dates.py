@@ -12,6 +12,7 @@ from datetime import UTC, datetime, timedelta
 from functools import cache
 from itertools import pairwise
 
+from ratchet.spec.clock import with_time
 from ratchet.spec.columns import Column
 from ratchet.spec.statement import Statement
 from ratchet.spec.tokens import Token, tokens_of
@@ -78,9 +79,9 @@ class UtcDates:
     def in_statement(self, statement: Statement) -> Iterator[UtcDate]:
         """Yield the UTC dates of a statement."""
         for text in statement.generators:
-            yield from self.in_item(text, is_generator=True)
+            yield from self.in_item(with_time(text, "now()", self.types), is_generator=True)
         for text in filter(None, (*statement.items, statement.condition)):
-            yield from self.in_item(text)
+            yield from self.in_item(with_time(text, "now()", {*self.types, *statement.generated}))
 
     def in_item(self, text: str, *, is_generator: bool = False) -> Iterator[UtcDate]:
         """Yield the UTC dates of an expression, and remember the type of its alias."""
@@ -166,7 +167,7 @@ class UtcDates:
         return self._result_type(*_call(expression)) if is_call else None
 
     def _result_type(self, name: str, arguments: list[Expression]) -> Type | None:
-        if name in _FROM_NUMBERS:
+        if name in _FROM_NUMBERS or name == "now":
             return None if _formats_date(arguments) and name == "from_unixtime" else Timestamp()
         if name in ("cast", "try_cast"):
             value, target = _split_at(arguments[0], "AS")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import datetime
 from decimal import Decimal
@@ -36,6 +37,7 @@ from ratchet.testing.changes import applied
 from ratchet.testing.records import TIME, batch_of
 from ratchet.transforms.kinds import kind_of, spark_reason
 from ratchet.transforms.screen import Screen
+from ratchet.transforms.shifted_clock import IN_TEST
 from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
 
@@ -65,6 +67,16 @@ class Result:
         return self.sinks[sink]
 
 
+@contextmanager
+def in_test() -> Generator[None]:
+    """Have the block's probes call the modules that the test has loaded."""
+    token = IN_TEST.set(True)
+    try:
+        yield
+    finally:
+        IN_TEST.reset(token)
+
+
 def run(
     spec: Pipeline,
     given: Sequence[object],
@@ -86,6 +98,7 @@ def run(
     return run_records(spec, given, txn_time, spark, endpoints, closed_until, probes=True)
 
 
+@in_test()
 def run_records(
     spec: Pipeline,
     given: Sequence[object],

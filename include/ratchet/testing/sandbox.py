@@ -55,7 +55,7 @@ from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.routes import Route
 from ratchet.testing.migration import check_with_destinations
 from ratchet.testing.records import Record, batch_of, topic_of
-from ratchet.testing.run import with_frames
+from ratchet.testing.run import in_test, with_frames
 from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
 
@@ -272,6 +272,7 @@ class Sandbox:
         records = [self._records[offset] for offset in offsets]
         return batch_of(records, offsets, work.topics if self.spec.routes else None)
 
+    @in_test()
     def _job(self, work: SliceWork) -> Vote:
         tally, (path, inputs) = Tally(), self._path(work)
         stagings, sinks = direct.stagings(self._ledger, self.spec, self._open), sinks_of(self.spec)

@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -17,16 +18,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.errors import BatchDependent, TransformError
-from ratchet.spec import code
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-from ratchet.transforms.other_clock import with_other_clocks
 from ratchet.transforms.positions import Position, is_at, positions_of
+from ratchet.transforms.shifted_clock import SHIFTS, shifted_transform
 
 Function = Callable[..., Any]
 Tables = Mapping[str, pa.Table]
 _SAMPLE, _SINGLES = 16, 3
 _POSITION = ["_partition", "_offset"]
-_FILLERS = {"_key": b"0", "_headers": []}
 _TOLERANCE = 1e-5
 """Numeric libraries round differently by batch size, some in single precision."""
 
@@ -63,13 +62,17 @@ class _Difference(NamedTuple):
 
 @dataclass(frozen=True)
 class BatchProbe:
-    """`apply` calls a function on records, and returns each sink's columns with their positions."""
+    """`apply` calls a function on records, and returns each sink's columns with their positions.
+
+    `in_batch` computes those of the real batch again. Both raise TransformError if the transform fails.
+    """
 
     spec: Pipeline
     function: Function
     apply: Callable[[Function, pa.Table], Tables]
+    in_batch: Callable[[], Tables]
 
-    def check(self, records: pa.Table, outputs: Tables, null_columns: Collection[str]) -> None:
+    def check(self, records: pa.Table, outputs: Tables, null_columns: Collection[str], shifts_clock: bool) -> None:
         """Raise BatchDependent unless a sample, and a few single records, give the same rows as in `outputs`.
 
         The sample may well share the batch's minimum or maximum, which a single record rarely does.
@@ -77,54 +80,41 @@ class BatchProbe:
         first, singles = _samples(records, outputs, null_columns)
         sample = records.filter(is_at(records, first))
         # A transform may reject a batch with duplicates, and then nothing is committed.
-        self._compare(records, outputs, first, self.function, _between_copies(sample, records.num_rows), sample)
+        self._compare(outputs, first, _between_copies(sample, records.num_rows), sample)
         for position in singles if records.num_rows > 1 else ():
-            self._compare(records, outputs, {position}, self.function, records.filter(is_at(records, {position})))
-        for function in with_other_clocks(str(self.spec.transform)):
-            self._compare(records, outputs, first, function, sample)
-        self._check_null_metadata(sample)
+            self._compare(outputs, {position}, records.filter(is_at(records, {position})))
+        for shift in SHIFTS if shifts_clock else ():
+            self._compare_shifted(outputs, first, sample, shift)
 
-    def _check_null_metadata(self, sample: pa.Table) -> None:
-        """Refuse a `dropna()` that sees the metadata. Unlike a filter, it also reacts to columns that no code names."""
-        module = str(self.spec.transform).partition(":")[0]
-        if not code.mentions(module, "drop_?(?:na|nulls?)"):
-            return
-        unnamed = [name for name in (*_FILLERS, "_timestamp", "_record") if not code.mentions(module, name)]
-        try:
-            sinks = self._sinks_with_rows(_with_metadata(sample, nulls=()))
-            for nulls in (_FILLERS, unnamed):
-                sinks = sinks and sinks - self._sinks_with_rows(_with_metadata(sample, nulls))
-        except TransformError:
-            return
-        if sinks:
-            raise TransformError(
-                f"{self.spec.name}: sink {min(sinks)!r}: {self.spec.transform} drops every record without a Kafka key "
-                "or headers, because dropna or drop_null also sees the metadata columns. Name the columns that must "
-                'not be null, as in dropna(subset=["amount"]) or filter(pc.field("amount").is_valid()).'
-            )
-
-    def _sinks_with_rows(self, records: pa.Table) -> set[str]:
-        return {name for name, rows in self.apply(self.function, records).items() if rows.num_rows} - {DEAD_LETTERS}
-
-    def _compare(
-        self, records: pa.Table, outputs: Tables, positions: set[Position], function: Function, *batches: pa.Table
-    ) -> None:
+    def _compare(self, outputs: Tables, positions: set[Position], *batches: pa.Table) -> None:
         """Compare the outputs with those for the first of the batches on which the function succeeds."""
         for batch in batches:
             with suppress(TransformError):
-                probed = self.apply(function, batch)
+                probed = self.apply(self.function, batch)
                 break
         else:
             return
         if not _difference(outputs, probed, positions):
             return
         # A lookup may have changed meanwhile.
-        outputs = self.apply(self.function, records)
-        if difference := _difference(outputs, self.apply(function, batch), positions):
-            is_unrepeatable = False
-            with suppress(TransformError):
-                is_unrepeatable = bool(_difference(outputs, self.apply(function, records), positions))
-            raise self._refusal(difference, is_unrepeatable)
+        outputs = self.in_batch()
+        if difference := _difference(outputs, self.apply(self.function, batch), positions):
+            raise self._refusal(difference, bool(_difference(outputs, self.in_batch(), positions)))
+
+    def _compare_shifted(self, outputs: Tables, positions: set[Position], sample: pa.Table, shift: timedelta) -> None:
+        def rows_at(shift: timedelta) -> Tables:
+            with shifted_transform(self.spec, shift) as function:
+                return self.apply(function, sample)
+
+        try:
+            is_same = not _difference(outputs, rows_at(shift), positions)
+            # The new import may differ from the loaded one for another reason, such as a lookup that has changed.
+            difference = None if is_same else _difference(rows_at(timedelta(0)), rows_at(shift), positions)
+        except TransformError:
+            # An error proves nothing, because logins need the real time.
+            return
+        if difference:
+            raise self._refusal(difference, is_unrepeatable=True)
 
     def _refusal(self, difference: _Difference, is_unrepeatable: bool) -> BatchDependent:
         partition, offset = difference.position
@@ -164,18 +154,6 @@ def _between_copies(sample: pa.Table, batch_size: int) -> pa.Table:
     span, steps = int(np.ptp(offsets)) + 1, (-1, 0, 1, 2) if 3 * sample.num_rows == batch_size else (-1, 0, 1)
     copies = (sample.set_column(index, sample.field(index), pa.array(offsets + step * span)) for step in steps)
     return pa.concat_tables(copies).combine_chunks()
-
-
-def _with_metadata(records: pa.Table, nulls: Collection[str]) -> pa.Table:
-    """Give each record a key and headers, and then clear the columns in `nulls`."""
-    for name in {*_FILLERS, *nulls}:
-        index, values = records.schema.get_field_index(name), records[name]
-        if name in nulls:
-            values = pa.nulls(len(values), values.type)
-        else:
-            values = pa.array([_FILLERS[name] if each is None else each for each in values.to_pylist()], values.type)
-        records = records.set_column(index, name, values)
-    return records
 
 
 def _difference(first: Tables, second: Tables, positions: Collection[Position]) -> _Difference | None:

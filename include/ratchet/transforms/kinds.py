@@ -7,7 +7,6 @@ from enum import StrEnum
 from typing import get_type_hints
 
 from ratchet.errors import SpecError
-from ratchet.spec.imported import recording_imports
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.reference import needs_spark
 from ratchet.spec.sql import Sql
@@ -57,8 +56,7 @@ def kind_of(spec: Pipeline) -> Kind:
     if isinstance(spec.transform, Sql):
         kind = Kind.SQL
     else:
-        with recording_imports():
-            function = spec.load_transform()
+        function = spec.load_transform()
         kind = Kind.NONE if spec.transform is None else kind_of_function(function, str(spec.transform))
     for sink in spec.sinks if kind.only_spark else ():
         if sink.is_direct and sink.destinations[0].is_log:

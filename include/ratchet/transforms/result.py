@@ -11,6 +11,7 @@ from ratchet.sinks.types import DELETED
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql
+from ratchet.transforms.multiplied import REMEDY
 from ratchet.values.own_code import frames_of, package_of, place
 from ratchet.values.withheld import named
 
@@ -49,41 +50,40 @@ def check_names(spec: Pipeline, result: object, kind: type[T] | Any, noun: str) 
     return cast("dict[str, T]", given)
 
 
-def raised(spec: Pipeline, error: Exception) -> RatchetError:
+def raised(spec: Pipeline, error: Exception, record: str = "") -> RatchetError:
     """What to say of an error that the transform has raised; an error of ratchet's own is its own, such as Refused.
 
     Of a private pipeline's only the class and the place are told: its text is a person's, and may hold values.
     """
-    package = package_of(str(spec.transform))
+    package, where = package_of(str(spec.transform)), ": ".join(filter(None, (spec.name, record)))
     if spec.private:
         kind = type(error) if isinstance(error, RatchetError) else TransformError
-        return kind(f"{spec.name}: {spec.transform} raised {named(error, package)}")
+        return kind(f"{where}: {spec.transform} raised {named(error, package)}")
     if isinstance(error, RatchetError):
         return error
     said = f"{spec.transform} raised {type(error).__name__}: {error}"
-    return TransformError(f"{spec.name}: {said}{place(frames_of(error), package)}")
+    return TransformError(f"{where}: {said}{place(frames_of(error), package)}")
 
 
 def lost_column(spec: Pipeline, sink: str, hidden: str) -> TransformError:
     """The error of a result without a hidden column that it must keep."""
     if sink == DEAD_LETTERS:
-        required = "_partition, _offset and _record"
+        required = "_partition and _offset"
     elif spec.source.deletes and DELETED in sink_of(spec, sink).written:
         required = "_partition, _offset, _n and _deleted"
     else:
         required = "_partition, _offset and _n"
     return TransformError(
         f"{spec.name}: sink {sink!r}: {spec.transform} dropped the hidden column {hidden}. Return {required} with "
-        "the rows. They must be named in an Arrow transform, and in spark.sql, groupBy, mapInPandas and mapInArrow."
+        "the rows. Keep them in an Arrow transform, group by them in groupBy, and select * or these "
+        "columns in spark.sql."
     )
 
 
 def repeated_record(sink: str, partition: int, offset: int) -> TransformError:
-    """Return the error for a record that matches several rows of reference data."""
+    """Return the error for a record that has several rows with one number."""
     return TransformError(
-        f"sink {sink!r}: a join repeats the record at partition {partition}, offset {offset}. Remove the duplicate "
-        "keys from the reference data. If a record should give several rows, return a different _n for each, such as "
-        "the reference row's number or the index of the exploded element."
+        f"sink {sink!r}: the transform repeats the record at partition {partition}, offset {offset}. {REMEDY}"
     )
 
 

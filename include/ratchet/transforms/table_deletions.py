@@ -18,8 +18,8 @@ import pyarrow.compute as pc
 
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED
-from ratchet.spec import code
 from ratchet.spec.change_streams import event_columns, is_change_stream, operation_columns
+from ratchet.spec.metadata import named_metadata
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.transforms import deletions
 from ratchet.transforms.deletions import POSITION, Obstacle
@@ -108,9 +108,9 @@ class TableDeletions:
         try:
             return self.function(_sealed(dropped, {*names} - {"_record"}))[sink.name].num_rows > 0
         except Exception as error:
-            module = str(self.spec.transform).partition(":")[0]
+            named = named_metadata(self.spec)
             # A transform that converts the whole table shows only in its text which hidden columns it uses.
-            used = (name for name in {*names} - {*POSITION, "_record"} if name[0] != "_" or code.mentions(module, name))
+            used = (name for name in {*names} - {*POSITION, "_record"} if name[0] != "_" or name in named)
             return _is_computed(error) or any(used)
 
     def _deleted(self, sink: Sink, dropped: pa.Table, origins: Mapping[str, str]) -> pa.Table:

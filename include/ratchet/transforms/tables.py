@@ -5,22 +5,25 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext, redirect_stdout
 from datetime import datetime
+from functools import partial
 from io import StringIO
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.errors import TransformError
+from ratchet.errors import RatchetError, TransformError
+from ratchet.ledger.topics import of_kafka
 from ratchet.sinks.lookup import applies_whole_stream, sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-from ratchet.spec.types import NAMED, WIDER
 from ratchet.transforms.batch_probe import BatchProbe, Coverage
 from ratchet.transforms.lookups import provided, reason_masker
-from ratchet.transforms.positions import positions_of
+from ratchet.transforms.multiplied import first_multiplied, identities
+from ratchet.transforms.null_metadata import check_null_metadata, complete_records
+from ratchet.transforms.positions import first_failing, positions_of
 from ratchet.transforms.printed import Printed
 from ratchet.transforms.result import (
     ESCAPED_NUL,
@@ -29,19 +32,19 @@ from ratchet.transforms.result import (
     check_names,
     lost_column,
     missing_column,
-    other_type,
     raised,
+    repeated_record,
 )
+from ratchet.transforms.shifted_clock import IN_TEST
 from ratchet.transforms.table_deletions import TableDeletions
-from ratchet.transforms.table_joins import check_joins
 from ratchet.transforms.table_streams import TableStreams
 from ratchet.values.arrow import arrow_type, repeated
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.json_texts import encode_headers
 from ratchet.values.masking import Masker
 
-_SAME = {pa.large_string(): pa.string(), pa.large_binary(): pa.binary()}
-"""Other forms of the same values."""
+_CLOCK_CHECKS: dict[str, Coverage] = {}
+"""By code version, the kinds of batch for which this process has already tried the shifted clocks."""
 
 
 class TableTransform:
@@ -61,7 +64,7 @@ class TableTransform:
         self._spec, self._endpoints = spec, endpoints or {}
         self._sinks = sinks_of(spec)
         self._function = spec.load_transform()
-        self._probed, self._probes = Coverage(), probes
+        self._probed, self._probes, self._has_seen_complete = Coverage(), probes, False
         self._streams = TableStreams(spec, self._probe) if applies_whole_stream(spec) else None
 
     def clearing_sinks(self, records: pa.Table) -> list[str]:
@@ -91,7 +94,7 @@ class TableTransform:
                     returned = self._function(records)
                     mask = reason_masker()
             except Exception as error:
-                told = raised(spec, error)
+                told = raised(spec, error, "" if isinstance(error, RatchetError) else self._failing_record(records))
                 if told is error:
                     raise
                 if spec.private:
@@ -104,12 +107,42 @@ class TableTransform:
         if DEAD_LETTERS in result and result[DEAD_LETTERS].num_rows:
             given[DEAD_LETTERS] = self._rows(letters, _letters(spec, result[DEAD_LETTERS], records, mask))
         for sink in (each for each in declared if self._function and each.key_names):
-            check_joins(spec, self._probe, records, sink.name, given[sink.name])
-        if self._function and self._probes and (probed := self._probed | Coverage.of(records)) != self._probed:
-            null_columns = probed.null_columns - self._probed.null_columns
-            BatchProbe(spec, self._function, self._sample_rows).check(records, given, null_columns)
-            self._probed = probed
+            if position := first_multiplied([identities(records)], [identities(result[sink.name])]):
+                raise repeated_record(sink.name, *position)
+        if self._function and self._probes:
+            self._check_samples(self._function, records, given)
         return TableDeletions(spec, self._probe, self._rows).apply(records, given)
+
+    def _check_samples(self, function: Callable[..., Any], records: pa.Table, outputs: dict[str, pa.Table]) -> None:
+        """Probe the transform with each new kind of batch."""
+        probed, apply = self._probed | Coverage.of(records), partial(self._sample_rows, function)
+        if probed != self._probed:
+            version = f"{self._spec.transform} {self._spec.job_hash}"
+            passed = Coverage() if IN_TEST.get() else _CLOCK_CHECKS.get(version, Coverage())
+            probe = BatchProbe(self._spec, function, self._sample_rows, partial(apply, records))
+            probe.check(records, outputs, probed.null_columns - self._probed.null_columns, passed | probed != passed)
+            _CLOCK_CHECKS[version] = passed | probed
+        if not self._has_seen_complete:
+            complete = complete_records(records)
+            if complete.num_rows or probed != self._probed:
+                check_null_metadata(self._spec, apply, complete if complete.num_rows else records)
+            self._has_seen_complete = complete.num_rows > 0
+        self._probed = probed
+
+    def _failing_record(self, records: pa.Table) -> str:
+        def fails(first: int, last: int) -> bool:
+            try:
+                self._probe(records.slice(first, last + 1 - first))
+            except Exception:
+                return True
+            return False
+
+        if (index := first_failing(records.num_rows, fails)) is None:
+            return ""
+        partition, offset = next(positions_of(records.slice(index, 1)))
+        source = self._spec.source
+        where = f"partition {partition}" if source.is_several else f"{source.title}-{of_kafka(partition)}"
+        return f"record {where} offset {offset}"
 
     def _sample_rows(self, function: Callable[..., Any], records: pa.Table) -> dict[str, pa.Table]:
         try:
@@ -142,15 +175,21 @@ class TableTransform:
         return pa.table(given)
 
     def _picked(self, sink: Sink, table: pa.Table, column: Column) -> pa.ChunkedArray:
-        """A declared column, widened where nothing is lost."""
+        """Return a declared column in its type, or raise TransformError if that would alter a value."""
         if not table.schema.get_all_field_indices(column.name):
             raise missing_column(self._spec, sink.name, column, table.column_names)
-        found = table.column(column.name)
-        wanted, actual = arrow_type(column.type), _SAME.get(found.type, found.type)
-        narrower = [arrow_type(kind) for kind, wider in WIDER.items() if column.type in wider]
-        if actual not in (wanted, pa.null(), *narrower):
-            raise other_type(self._spec, sink.name, column, _said(actual))
-        return found.cast(wanted)
+        values, wanted = table.column(column.name), arrow_type(column.type)
+        if values.type == wanted:
+            return values
+        # These import PySpark, which most tests of Arrow transforms need not wait for.
+        from ratchet.transforms.arrow_conversion import array_converter
+        from ratchet.transforms.conversion import ConversionError
+
+        maker = f"{self._spec.name}: sink {sink.name!r}: column {column.name!r}: {self._spec.transform}"
+        try:
+            return array_converter(wanted, maker)(values)
+        except ConversionError as error:
+            raise TransformError(str(error)) from None
 
 
 def records(rows: pa.RecordBatch, txn_time: datetime) -> pa.Table:
@@ -203,11 +242,3 @@ def _or_default(table: pa.Table, column: Column, otherwise: object) -> pa.Chunke
         return pa.chunked_array([repeated(otherwise, kind, table.num_rows)])
     values = table.column(column.name).cast(kind)
     return pc.fill_null(values, otherwise) if values.null_count else values
-
-
-def _said(actual: pa.DataType) -> str:
-    """An Arrow type as a declaration names it, where there is such a name."""
-    named = {arrow_type(kind): name for name, kind in reversed(NAMED.items())}
-    if pa.types.is_decimal128(actual):
-        return f"decimal({actual.precision},{actual.scale})"
-    return named.get(actual, f"an Arrow {actual}")

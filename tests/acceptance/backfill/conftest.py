@@ -46,6 +46,7 @@ def deployed(servers, holds, scratch):
     pipelines |= {name: Deployment(name, servers, holds) for name in ("skipping", "live", "both")}
     pipelines |= {name: Deployment(name, servers, holds, partitions=1) for name in ("upgraded", "filled", "submitted")}
     pipelines |= {name: Deployment(name, servers, holds, partitions=1) for name in ("udfs", "secret", "unreachable")}
+    pipelines |= {name: Deployment(name, servers, holds, partitions=1) for name in ("sales", "costs")}
     for name in ("offline", "cancelled"):
         pipelines[name] = Deployment(name, servers, holds)
         pipelines[name].produce_days(DAYS[:1])

@@ -49,11 +49,6 @@ def stamp_the_load_in_a_udf(df):
     return {"out": df.select("id", today("id").alias("loaded"))}
 
 
-@case("id bigint, age int", "_txn_time")
-def age_in_days_by_expression(df):
-    return {"out": df.selectExpr("id", "datediff(current_date, at) as age")}
-
-
 @case("id bigint, amount double", BATCH)
 def impute_the_median_in_a_pandas_udf(df):
     @F.pandas_udf("double")
@@ -63,7 +58,7 @@ def impute_the_median_in_a_pandas_udf(df):
     return {"out": df.select("id", impute("amount").alias("amount"))}
 
 
-@case(Accumulate("out", key="country string", sum="amount decimal(18,6)"), "join")
+@case(Accumulate("out", key="country string", sum="amount decimal(18,6)"), "repeats the record")
 def total_over_unversioned_rates(df):
     rates = countries(df).unionByName(countries(df).where("country = 'fr'").withColumn("rate", F.lit(1.3)))
     converted = (F.col("amount") * F.col("rate")).cast("decimal(18,6)")

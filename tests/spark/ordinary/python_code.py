@@ -2,10 +2,10 @@
 
 import datetime as dt
 from functools import cache
-from uuid import uuid4
 
-import numpy as np
+import dateutil.parser
 import pandas as pd
+import pendulum
 import pyarrow as pa
 import pyarrow.compute as pc
 from pyspark.sql import functions as F
@@ -20,7 +20,6 @@ RECORD = ["_partition", "_offset"]
 DAYS, CLOCK = "id bigint, day string", "_txn_time"
 TODAY = dt.date.today()
 CUTOFF = pd.Timestamp("now", tz="UTC") - pd.DateOffset(years=20)
-RUN_ID = str(uuid4())
 
 
 class Settings:
@@ -47,18 +46,40 @@ def date_of_a_class(table: pa.Table):
 
 
 @case(DAYS, CLOCK)
-def date_of_a_default(table: pa.Table, day=np.datetime64("today")):  # noqa: B008
+def date_of_a_default(table: pa.Table, day=dt.date.today()):  # noqa: B008
     return stamped(table, day)
+
+
+@case(DAYS, CLOCK)
+def year_that_a_parser_assumes(table: pa.Table):
+    return stamped(table, dateutil.parser.parse("Mar 5 10:30"))
+
+
+@case(DAYS, CLOCK)
+def year_that_a_parser_assumes_in_a_udf(df):
+    return {"out": df.select("id", F.udf(lambda _: str(dateutil.parser.parse("Mar 5")))("id").alias("day"))}
+
+
+@case(DAYS, CLOCK)
+def date_after_a_request_to_spark(df):
+    df.select("id").columns  # noqa: B018
+    return {"out": df.select("id", F.lit(str(dt.date.today())).alias("day"))}
+
+
+@case(DAYS, CLOCK)
+def date_in_a_view(df):
+    df.withColumn("day", F.lit(str(dt.date.today()))).createOrReplaceTempView("dated")
+    return {"out": df.sparkSession.sql("select * from dated")}
+
+
+@case("id bigint", CLOCK)
+def age_limit_of_a_library(table: pa.Table):
+    return {"out": table.filter(pc.field("at") > pendulum.now("UTC").subtract(years=20))}
 
 
 @case(DAYS, CLOCK)
 def date_of_a_dataclass(table: pa.Table):
     return stamped(table, Audit().loaded_at.date())
-
-
-@case(DAYS, CLOCK)
-def id_of_the_import(table: pa.Table):
-    return stamped(table, RUN_ID)
 
 
 @cache
@@ -124,7 +145,7 @@ BY_NAME, BY_TITLE = (
     Accumulate("out", key="name string", sum="id bigint"),
     Accumulate("out", key="title string", count="n"),
 )
-REPEATS = "a join repeats the record"
+REPEATS = "repeats the record"
 
 
 def names(copies):
@@ -135,8 +156,11 @@ def keys(table):
     return table.select([*RECORD, "id", "country", "at"])
 
 
-def lines(table, products):
+def lines(table, products, is_numbered=True):
+    # We tried polars here once.
     frame = table.select([*RECORD, "items"]).to_pandas().explode("items").dropna(subset="items")
+    if is_numbered:
+        frame["_n"] = frame.groupby(RECORD).cumcount()
     frame = frame.assign(sku=[item["sku"] for item in frame.pop("items")])
     return {"out": pa.Table.from_pandas(frame.merge(pd.DataFrame(products, columns=["sku", "title", "price"])))}
 
@@ -168,6 +192,11 @@ def doubled_lines_in_pandas(table: pa.Table):
     return lines(table, [*PRODUCTS, PRODUCTS[0]])
 
 
+@case(BY_TITLE, REPEATS)
+def totals_of_unnumbered_lines(table: pa.Table):
+    return lines(table, PRODUCTS, is_numbered=False)
+
+
 @case(BY_TITLE)
 def totals_of_merged_lines(table: pa.Table):
     return lines(table, PRODUCTS)
@@ -197,7 +226,7 @@ def bare_drop_null(table: pa.Table):
     return {"out": table.drop_null()}
 
 
-@case(AMOUNTS, METADATA)
+@case(AMOUNTS)
 def bare_dropna_of_mapped_batches(df):
     return {"out": df.mapInPandas(lambda batches: (batch.dropna() for batch in batches), df.schema)}
 

@@ -78,6 +78,23 @@ def numbered_by_hand(df):
     return {"out": df.select(*RECORD, "id", F.posexplode("tags").alias("_n", "tag"))}
 
 
+@case(First("out", key="row bigint", columns="tag string"))
+def id_from_the_index(df):
+    rows = df.select("*", F.posexplode("tags").alias("index", "tag"))
+    return {"out": rows.withColumn("row", F.xxhash64(*RECORD, "_n", "index"))}
+
+
+@case("id bigint, source_row int, tag string")
+def number_copied_before_exploding(df):
+    rows = df.withColumn("source_row", F.col("_n")).withColumn("tag", F.explode("tags"))
+    return {"out": rows.withColumn("source_row", F.col("source_row") + 1)}
+
+
+@case("id bigint, tag string")
+def distinct_within_the_record(df):
+    return {"out": df.select(*RECORD, "id", F.explode("tags").alias("tag")).distinct()}
+
+
 @case("id bigint, field string, value string")
 def unpivoted(df):
     return {"out": df.unpivot(["id", *RECORD], ["customer", "country"], "field", "value")}
@@ -186,6 +203,17 @@ SIGNS = [("payment", 1), ("refund", -1)]
 def grouped_within_the_record(df):
     lines = df.withColumn("item", F.explode("items"))
     return {"out": lines.groupBy(*RECORD, "id").agg(F.sum("item.qty").alias("qty"))}
+
+
+@case("id bigint, qty bigint")
+def grouped_by_the_whole_position(df):
+    lines = df.select(*RECORD, "_n", "id", F.explode("items").alias("item"))
+    return {"out": lines.groupBy(*RECORD, "_n", "id").agg(F.sum("item.qty").alias("qty"))}
+
+
+@case("id bigint, row bigint")
+def hash_of_all_columns_but_the_position(df):
+    return {"out": df.withColumn("row", F.xxhash64(*df.drop(*RECORD, "_n").columns))}
 
 
 @case(LINES)

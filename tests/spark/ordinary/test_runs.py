@@ -18,6 +18,7 @@ from ratchet.spark.execution import frame_lane, intake
 from ratchet.spark.execution.frame_trial import FrameTrial
 from ratchet.spark.execution.record_cache import RecordCache
 from ratchet.spark.preview import preview
+from tests.spark.jobs import plain
 from tests.spark.rig import SINK, numbered, spec_of
 from tests.spark.test_kept_records import query, run
 
@@ -58,10 +59,6 @@ def test_rows_are_numbered_in_the_order_generated(rig, monkeypatch):
     assert not recompute(rig.ledger, spec, partial(slices.recompute, rig.spark, spec, servers=rig.servers)).faults
 
 
-def open_orders(df):
-    return {SINK: df.alias("o").where("o.a < 10").select("o.k", "o.a")}
-
-
 def test_deletions_are_carried_and_raw_records_are_not_cached(rig, monkeypatch):
     omitted, fill = [], RecordCache.fill
     monkeypatch.setattr(frame_lane, "MIN_TUNED_OFFSETS", 0)
@@ -69,7 +66,7 @@ def test_deletions_are_carried_and_raw_records_are_not_cached(rig, monkeypatch):
     topic = rig.topic()
     rig.send(topic, b'{"a": 1}', b'{"a": 2}', None, keys=[b"x", b"y", b"x"])
     sinks = [Upsert(SINK, key="k string", columns="a int")]
-    run(rig, spec_of(topic, open_orders, "a int", sinks, key="k string", tombstones="delete"))
+    run(rig, spec_of(topic, plain.open_orders, "a int", sinks, key="k string", tombstones="delete"))
     assert query(rig, "select k, a from rows") == [("y", 2)] and omitted == [True]
 
 
@@ -103,7 +100,7 @@ def test_join_may_repeat_a_record_only_with_numbers(rig):
     spec = spec_of(topic, matched_twice, sinks=sinks)
     (work,) = rig.begin(spec)
     for attempt in (rig.run, lambda *given: preview(*given, rig.servers, rig.spark)):
-        with pytest.raises(TransformError, match="a join repeats the record at partition 0, offset 1.*_n"):
+        with pytest.raises(TransformError, match="repeats the record at partition 0, offset 1.*_n"):
             attempt(spec, work)
     fixed = spec_of(topic, numbered_matches, sinks=sinks)
     writers = rig.run(fixed, work).sinks[SINK].writers
@@ -147,7 +144,7 @@ def filled(df):
 @pytest.mark.all
 def test_probe_runs_again_only_for_a_new_kind_of_batch(rig, monkeypatch):
     probes, probe = [], FrameTrial._probe
-    monkeypatch.setattr(FrameTrial, "_probe", lambda self, sample: probes.append(sample) or probe(self, sample))
+    monkeypatch.setattr(FrameTrial, "_probe", lambda *args, **named: probes.append(args) or probe(*args, **named))
     topic = rig.topic()
     spec = spec_of(topic, filled)
     for number in range(2):

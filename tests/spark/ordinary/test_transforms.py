@@ -5,28 +5,23 @@ import subprocess
 import sys
 from collections import Counter
 from datetime import datetime
+from pathlib import Path
 
 import pyarrow as pa
 import pytest
 
 from ratchet.errors import TransformError
 from ratchet.testing import run
-from ratchet.testing.frames import local_session
 
-from . import more_right, more_wrong, python_code, right, wrong
+from . import more_right, more_wrong, python_code, right, unnamed, wrong
+from .conftest import CLASSIC
 from .shop import CASES, COLUMNS, orders
 
-CLASSIC = "RATCHET_TEST_CLASSIC_SESSION"
 RIGHT = [name for name, case in CASES.items() if case.refusal is None]
 WRONG = [name for name, case in CASES.items() if case.refusal]
 assert right and wrong and more_right and more_wrong and python_code
 
 pytestmark = pytest.mark.slow(except_first=True)
-
-
-@pytest.fixture(scope="module")
-def spark(request):
-    return local_session() if os.environ.get(CLASSIC) else request.getfixturevalue("session")
 
 
 @pytest.fixture(scope="module")
@@ -44,6 +39,8 @@ def table(spark):
 def test_right_transform_equals_the_batch_job(spark, table, name):
     case = CASES[name]
     columns = [column.name for column in case.sink.needed]
+    if case.function.__module__ == unnamed.__name__:
+        table = table.drop_columns(["_partition", "_offset", "_n"])
     if case.function.__annotations__:
         expected = case.function(table)["out"].select(columns)
     else:
@@ -70,6 +67,7 @@ def test_wrong_transform_is_refused(spark, name):
 def test_classic_session_gives_the_same_verdicts():
     """A process cannot have both kinds of session."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("SPARK_", "PYTEST_"))}
-    command = [sys.executable, "-m", "pytest", __file__, "-m", "", "-q", "--tb=short", "--show-capture=no"]
+    files = [__file__, str(Path(__file__).with_name("test_surroundings.py"))]
+    command = [sys.executable, "-m", "pytest", *files, "-m", "", "-q", "--tb=short", "--show-capture=no"]
     result = subprocess.run(command, env=environment | {CLASSIC: "1"}, capture_output=True, text=True)
     assert result.returncode == 0, result.stdout

@@ -10,14 +10,14 @@ import pyarrow as pa
 from pyspark.sql import Window
 from pyspark.sql import functions as F
 
-from ratchet import Accumulate, Upsert
+from ratchet import Accumulate, First, Upsert
 
 from .shop import case, countries, products
 
 RECORD = ["_partition", "_offset"]
 AMOUNTS = "id bigint, amount double"
 OTHER_RECORDS, AGAIN = "beside other records", "when it runs again"
-REPEATS = "a join repeats the record"
+REPEATS = "repeats the record"
 
 
 @case(AMOUNTS, "dropDuplicates.*First sink")
@@ -68,6 +68,22 @@ def subquery_on_the_records(df):
     return {"out": df.sparkSession.sql("select * from orders where amount > (select avg(amount) from orders)")}
 
 
+@case("country string", "other records")
+def compared_without_the_named_position(df):
+    return {"out": df.select("country").subtract(df.where("amount is null").select("country"))}
+
+
+@case(First("out", key="row bigint", columns="id bigint"), "from all columns.*include _partition, _offset, _n")
+def hash_of_all_columns_with_a_named_position(df):
+    return {"out": df.withColumn("row", F.xxhash64(*df.columns))}
+
+
+@case("id bigint, document string", "from all columns.*Leave them out")
+def json_of_all_columns_with_a_named_position(df):
+    rows = df.drop("customer").join(countries(df), "country")
+    return {"out": rows.select("id", F.to_json(F.struct("*")).alias("document"))}
+
+
 @case(AMOUNTS, "max_records")
 def top_ten(df):
     return {"out": df.orderBy(F.desc("amount")).limit(10)}
@@ -86,14 +102,19 @@ def cogrouped(df):
     return {"out": rows.groupBy("id").cogroup(others).applyInPandas(lambda left, _: left, rows.schema)}
 
 
-@case("id bigint, loaded_at timestamp", r"current_timestamp\(\).*_txn_time")
-def audit_column(df):
-    return {"out": df.withColumn("loaded_at", F.current_timestamp()).select("id", "loaded_at")}
+@case("id bigint, loaded_at timestamp", r"now\(\).*_txn_time")
+def clock_called_by_name(df):
+    return {"out": df.withColumn("loaded_at", F.call_function("now"))}
 
 
-@case("id bigint", r"current_date\(\)")
-def recent_only(df):
-    return {"out": df.withColumn("age", F.datediff(F.current_date(), "at")).where("age < 9999").select("id")}
+@case("id bigint, day date", r"now\(\).*_txn_time")
+def clock_in_a_string(df):
+    return {"out": df.withColumn("day", F.lit("today").cast("date"))}
+
+
+@case("id bigint, day date", r"column named current_date.*current_date\(\)")
+def column_named_like_the_clock(df):
+    return {"out": df.withColumn("current_date", F.to_date("at")).selectExpr("id", "current_date as day")}
 
 
 @case("id bigint, noise double", r"uniform\(\)|rand\(\)")
@@ -202,9 +223,23 @@ def deduplicated_by_all_columns(df):
     return {"out": df.dropDuplicates()}
 
 
-@case("id bigint, day date", r"current_date\(\)")
-def clock_in_a_subquery(df):
-    return {"out": df.selectExpr("id", "(select current_date()) as day")}
+BY_ROW = First("out", key="row bigint", columns="tag string")
+
+
+@case(BY_ROW, "reads _n after a generator.*posexplode")
+def id_from_the_number_of_an_exploded_row(df):
+    return {"out": df.withColumn("tag", F.explode("tags")).withColumn("row", F.xxhash64(*RECORD, "_n"))}
+
+
+@case(BY_ROW, "reads _n after a generator")
+def id_without_the_index(df):
+    return {"out": df.select(F.xxhash64(*RECORD, "_n").alias("row"), F.posexplode("tags").alias("index", "tag"))}
+
+
+@case(BY_ROW, "reads _n after a generator or union")
+def id_from_the_number_of_a_united_row(df):
+    rows = df.withColumn("tag", F.col("kind")).union(df.withColumn("tag", F.col("country")))
+    return {"out": rows.withColumn("row", F.xxhash64(*RECORD, "_n"))}
 
 
 @case("id bigint, day string", AGAIN)

@@ -11,7 +11,9 @@ from ratchet import patches
 from ratchet.errors import SettingsError
 from ratchet.source import kerberos_sasl
 from ratchet.spark import engine, workers
+from ratchet.spark.execution import environment
 from ratchet.spark.shipping import sender
+from ratchet.transforms.shifted_clock import SHIFTS, shifted_clock
 
 
 def execute_again(name):
@@ -28,6 +30,16 @@ PATCHES = {
     "pyspark.sql.udf:UserDefinedFunction._create_judf": lambda: sender.send_with_application([]),
     "pyspark.sql.connect.expressions:CommonInlineUserDefinedFunction.to_plan_udf": sender._hook_connect.__wrapped__,
     "pyspark.sql.connect.plan:LogicalPlan._nextPlanId": lambda: engine._open_session("", "p", iter([])),
+    **{
+        f"pyspark.sql.connect.{name}": lambda: environment._wrap_pyspark.__wrapped__("connect")
+        for name in (
+            "functions.builtin:_invoke_function",
+            "functions.builtin:SQLExpression",
+            "catalog:Catalog.cacheTable",
+        )
+    },
+    "pyspark.sql.functions.builtin:_invoke_function": lambda: environment._wrap_pyspark.__wrapped__("classic"),
+    "time_machine:Traveller.time_ns": lambda: shifted_clock((), SHIFTS[0]).__enter__(),
     "pyspark.daemon:worker": workers._defer_hangups,
     **{
         f"pyiceberg.catalog.rest:RestCatalog.{name}": lambda: execute_again("ratchet.destinations.iceberg.catalog")

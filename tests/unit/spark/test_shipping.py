@@ -36,7 +36,7 @@ def test_one_worker_runs_each_tasks_version(tmp_path, monkeypatch):
         monkeypatch.syspath_prepend(tmp_path / "driver")
         packages = snapshot.packages_of({"tariffs.fees"})
         shutil.rmtree(tmp_path / "driver")
-        return sender.wrapper(packages, preview=False)(cloudpickle.dumps(function))
+        return sender.wrapper(packages, frozenset(), preview=False)(cloudpickle.dumps(function))
 
     write_package(tmp_path, 1, "10")
     large = "10" + " " * snapshot.MAX_BYTES
@@ -60,7 +60,7 @@ def test_a_file_that_only_the_driver_has(tmp_path, monkeypatch, name, size, prev
     packages = snapshot.packages_of({"tariffs.fees"})
     assert (f"tariffs/{name}" in packages[0].files) == (name == "README")
     is_installed = cloudpickle.dumps(lambda: "ratchet-projects" not in __import__("tariffs.fees").fees.__file__)
-    tasks = [sender.wrapper(packages, preview=preview)(is_installed)]
+    tasks = [sender.wrapper(packages, frozenset(), preview=preview)(is_installed)]
     shutil.rmtree(tmp_path / "driver")
     output = subprocess.check_output([sys.executable, "-c", WORKER], input=pickle.dumps(tasks), cwd=tmp_path)
     assert output.decode().startswith(expected)

@@ -15,7 +15,7 @@ from pyspark.sql import Row
 from pyspark.sql import types as T
 
 from ratchet.spark.udfs.columns import arrow_converter, pandas_converter
-from ratchet.spark.udfs.values import UdfError, converter
+from ratchet.transforms.conversion import ConversionError, converter
 
 INT, LONG, DOUBLE, FLOAT, TEXT = T.IntegerType(), T.LongType(), T.DoubleType(), T.FloatType(), T.StringType()
 MONEY, FLAG, DATE, TIME = T.DecimalType(12, 2), T.BooleanType(), T.DateType(), T.TimestampType()
@@ -124,7 +124,7 @@ OTHER_LOSSES = [
 
 
 def as_value(declared, value):
-    return converter(declared, "f")(value)
+    return converter(declared, "the UDF f")(value)
 
 
 def in_pandas(declared, value):
@@ -153,7 +153,7 @@ def test_converted(form, declared, value, expected):
 
 @pytest.mark.parametrize(("form", "declared", "value", "remedy"), cases(LOSSES, OTHER_LOSSES))
 def test_refused(form, declared, value, remedy):
-    with pytest.raises(UdfError, match=remedy) as caught:
+    with pytest.raises(ConversionError, match=remedy) as caught:
         form(declared, value)
     message = str(caught.value)
     assert message.startswith("the UDF f returned ") and declared.simpleString() in message

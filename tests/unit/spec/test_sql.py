@@ -108,8 +108,7 @@ REFUSED = [
     ("insert into x select 1", "character 1: insert: ", "expected a single `select"),
     ("select rand() as r from records", "character 8: rand: ", f"value {TWICE}"),
     ("select uuid() as r from records", "character 8: uuid: ", f"value {TWICE}"),
-    ("select NOW() as r from records", "character 8: NOW: ", f"time {TWICE}. Use _txn_time"),
-    ("select unix_timestamp() as r from records", "character 8: unix_timestamp: ", f"time {TWICE}"),
+    ("select current_time() as r from records", "character 8: current_time: ", f"time {TWICE}. Use _txn_time"),
     ("select date 'today' as r from records", "character 13: 'today': ", f"time {TWICE}"),
     ("select cast('now' as timestamp) as r from records", "character 13: 'now': ", f"time {TWICE}"),
     ("select 'tomorrow'::date as r from records", "character 8: 'tomorrow': ", f"time {TWICE}"),
@@ -118,7 +117,7 @@ REFUSED = [
         "character 8: aes_encrypt: ",
         f"{TWICE}. Pass an initialization vector",
     ),
-    ("select monotonically_increasing_id() as r from records", "character 8: mono", "Use _partition, _offset and _n"),
+    ("select monotonically_increasing_id() as r from records", "character 8: mono", "the index from posexplode"),
     ("select current_user() as r from records", "character 8: current_user: ", "depends on the Spark session"),
     ("select java_method('a', 'b') as r from records", "character 8: java_method: ", "Use a DataFrame transform"),
     ("select window(at, '1 day') as r from records", "character 8: window: ", "date_trunc"),
@@ -181,7 +180,7 @@ def test_what_only_looks_like_it_is_taken(text):
         ({"rows": "select id, amount from orders"}, "statement 'rows', unknown table 'orders'. Use `from records`"),
         ({"rows": "select id, amount as amuont from records"}, "statement 'rows' does not return column 'amount'"),
         ({"rows": "select id, amount, session_user from records"}, "character 20: session_user: the value depends"),
-        ({"rows": "select id, current_date as amount from records"}, "character 12: current_date: the current time"),
+        ({"rows": "select id, current_time as amount from records"}, "character 12: current_time: the current time"),
     ],
 )
 def test_statements_that_do_not_fit_their_pipeline_are_refused(changes, said):

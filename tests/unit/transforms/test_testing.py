@@ -233,7 +233,7 @@ def gives_up_twice(orders: pa.Table) -> dict[str, pa.Table]:
 
 
 def of_other_type(orders: pa.Table) -> dict[str, pa.Table]:
-    return {"orders": orders.set_column(0, "id", orders.column("id").cast(pa.string()))}
+    return {"orders": orders.set_column(0, "id", pa.repeat("seven", len(orders)))}
 
 
 @pytest.mark.parametrize(
@@ -250,7 +250,7 @@ def of_other_type(orders: pa.Table) -> dict[str, pa.Table]:
             gives_up_twice,
             r"record 0 .*: 2 rows have the same _partition, _offset \(0, 0\)\. .* at most one dead letter",
         ),
-        (of_other_type, r"record 0 .*: column 'id' is declared bigint, but .* returned string"),
+        (of_other_type, r"record 0 .*: column 'id': .* returned a Python str, but declares bigint"),
     ],
 )
 def test_a_check_names_the_record_that_shows_what_is_wrong(transform, said):

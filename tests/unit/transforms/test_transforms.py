@@ -13,8 +13,9 @@ from pyspark.sql import DataFrame
 
 from ratchet import Append, Json, Pipeline, Topic, Upsert
 from ratchet.errors import SpecError
-from ratchet.formats.envelope import RECORD
+from ratchet.formats.envelope import HIDDEN, RECORD
 from ratchet.spec.pipeline import DEAD_LETTERS
+from ratchet.testing.run import in_test
 from ratchet.transforms.kinds import Kind, kind_of, kind_of_function
 from ratchet.transforms.tables import TableTransform
 
@@ -108,13 +109,14 @@ def test_the_result_does_not_depend_on_where_batches_end(values, ends):
             "_partition": pa.array([0] * count, pa.int32()),
             "_offset": pa.array(range(count), pa.int64()),
             "_n": pa.array([0] * count, pa.int32()),
+            **{name: pa.nulls(count, HIDDEN[name]) for name in ("_timestamp", "_key", "_headers")},
             "_record": pa.array(
                 [{"timestamp": None, "key": None, "value": b"v", "headers": None}] * count,
                 RECORD,
             ),
         }
     )
-    transform = TableTransform(spec_of(over_tables))
+    transform = in_test()(TableTransform(spec_of(over_tables)))
     cuts = sorted({0, count, *(end for end in ends if end <= count)})
     parts = [transform(records.slice(a, b - a)) for a, b in zip(cuts, cuts[1:], strict=False)]
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from time import monotonic
 
 from pyspark.errors import PythonException
 from pyspark.sql import DataFrame
@@ -15,9 +14,7 @@ from pyspark.sql import functions as F
 
 from ratchet.ledger.work import OffsetRange, SliceWork
 from ratchet.spark.failure import is_of_a_udf
-
-SECONDS = 30
-"""The search is abandoned after this long, because it delays the error."""
+from ratchet.transforms.positions import first_failing
 
 Transform = Callable[[DataFrame], Iterable[DataFrame]]
 
@@ -36,7 +33,7 @@ def naming_the_record(work: SliceWork, records: DataFrame, transform: Transform)
 
 
 def _search(ranges: Sequence[OffsetRange], records: DataFrame, transform: Transform) -> list[int] | None:
-    position, deadline = F.array(F.col("_partition").cast("bigint"), "_offset"), monotonic() + SECONDS
+    position = F.array(F.col("_partition").cast("bigint"), "_offset")
 
     def fails(first: int, last: int) -> bool:
         bounds = (F.lit(_position(ranges, index)) for index in (first, last))
@@ -47,11 +44,8 @@ def _search(ranges: Sequence[OffsetRange], records: DataFrame, transform: Transf
             return True
         return False
 
-    first, last = 0, sum(map(len, ranges)) - 1
-    while first < last and monotonic() < deadline:
-        middle = (first + last) // 2
-        first, last = (first, middle) if fails(first, middle) else (middle + 1, last)
-    return _position(ranges, first) if first == last and fails(first, last) else None
+    index = first_failing(sum(map(len, ranges)), fails)
+    return None if index is None else _position(ranges, index)
 
 
 def _position(ranges: Sequence[OffsetRange], index: int) -> list[int]:

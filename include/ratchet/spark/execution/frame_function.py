@@ -2,33 +2,42 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
+from pyspark.errors import PySparkException
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from ratchet.errors import BatchDependent, TransformError
+from ratchet.sinks.first import First
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED
-from ratchet.spark.execution.decode import good_fields
+from ratchet.spark.execution.environment import Environment
 from ratchet.spark.execution.hidden_columns import PATH, Carrier, reveal
 from ratchet.spark.execution.numbering import numbered_by_path, numbered_by_values
 from ratchet.spark.failure import is_sparks
+from ratchet.spark.plans import refusals
 from ratchet.spark.plans.lineage import POSITION
 from ratchet.spark.plans.operations import Traits, inspect
 from ratchet.spark.plans.refusals import Refusal
+from ratchet.spark.plans.tree import ATTRIBUTE, Node
 from ratchet.spark.query_plan import QueryPlan
 from ratchet.spark.tasks import is_connect
+from ratchet.spec import clock
+from ratchet.spec.metadata import METADATA
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.transforms.lookups import reason_masker
 from ratchet.transforms.result import check_names, lost_column, raised
+
+_NOT_IN_CONNECT = {"NOT_IMPLEMENTED": "feature", "JVM_ATTRIBUTE_NOT_SUPPORTED": "attr_name"}
+"""PySpark's error conditions, each with the parameter that names what is missing."""
 
 
 @dataclass(frozen=True)
@@ -45,6 +54,7 @@ class Outputs:
     """Whether the plan has code that only a probe can judge."""
     sets_positions: bool = False
     """Whether the transform computes a `_partition` or `_offset`, instead of passing on its record's."""
+    reads_clock: bool = False
 
 
 @dataclass(frozen=True)
@@ -56,8 +66,17 @@ class _Output:
 
 @dataclass(frozen=True)
 class FrameFunction:
-    spec: Pipeline
+    environment: Environment
     function: Callable[[DataFrame], Any]
+
+    @property
+    def spec(self) -> Pipeline:
+        return self.environment.spec
+
+    def returned(self, records: DataFrame) -> list[DataFrame]:
+        """Return the frames as the transform does, which takes no request to Spark unless it makes one."""
+        carrier = self._carrier(follows=False)
+        return [carrier.pinned(frame) for frame in self._result(carrier, records).values()]
 
     def frames(self, records: DataFrame) -> dict[str, DataFrame]:
         """Return the outputs without checking or numbering them."""
@@ -84,45 +103,75 @@ class FrameFunction:
         outputs = self._call(records, follows=True)
         return self._numbered(outputs, *self._inspect(outputs))
 
-    def _call(self, records: DataFrame, *, follows: bool) -> dict[str, _Output]:
-        spec = self.spec
-        carrier = Carrier(records, [field.name for field in good_fields(spec.source)], follows)
+    def _carrier(self, *, follows: bool) -> Carrier:
+        return Carrier(self.environment.spark, self.spec.source, self.environment.named, follows)
+
+    def _result(self, carrier: Carrier, records: DataFrame) -> dict[str, DataFrame]:
+        spec, given = self.spec, carrier.given(records)
         try:
-            returned = carrier.call(self.function)
+            with self.environment.active(carrier):
+                returned = self.function(given)
+        except Refusal as refusal:
+            raise TransformError(f"{spec.name}: {spec.transform} {refusal}") from None
         except Exception as error:
             if spec.private and not is_sparks(error):
                 raise raised(spec, error) from None
             raise
-        frames = check_names(spec, returned, DataFrame, "DataFrame")
-        _fetch_schemas(list(frames.values()))
-        outputs = {name: self._positioned(name, frame, carrier.names) for name, frame in frames.items()}
+        return check_names(spec, returned, DataFrame, "DataFrame")
+
+    def _call(self, records: DataFrame, *, follows: bool) -> dict[str, _Output]:
+        carrier = self._carrier(follows=follows)
+        with self._advising():
+            frames = self._result(carrier, records)
+            _fetch_schemas(list(frames.values()))
+            outputs = {name: self._positioned(name, frame, carrier) for name, frame in frames.items()}
         return {name: replace(each, frame=carrier.pinned(each.frame)) for name, each in outputs.items()}
 
-    def _positioned(self, name: str, frame: DataFrame, carried: list[str]) -> _Output:
+    @contextmanager
+    def _advising(self) -> Iterator[None]:
+        """Explain the errors that come from running in ratchet."""
+        subject = f"{self.spec.name}: {self.spec.transform}"
+        try:
+            yield
+        except PySparkException as error:
+            condition, parameters = error.getCondition() or "", error.getMessageParameters() or {}
+            if feature := _NOT_IN_CONNECT.get(condition):
+                raise TransformError(
+                    f"{subject} uses {parameters.get(feature)}, which Spark Connect lacks. Use DataFrame methods such "
+                    "as isEmpty, a UDF, or mapInPandas."
+                ) from error
+            column = str(parameters.get("objectName")).strip("`")
+            if condition.startswith("UNRESOLVED_COLUMN") and column in METADATA - self.environment.named:
+                raise TransformError(
+                    f"{subject} reads {column}, but its DataFrame has only the metadata that its own modules name. "
+                    f'Name it there, as in METADATA = ["{column}"].'
+                ) from error
+            raise
+
+    def _positioned(self, name: str, frame: DataFrame, carrier: Carrier) -> _Output:
         columns = frame.columns
         frame = _mask_reasons(frame) if name == DEAD_LETTERS and "error" in columns else frame
-        missing = [each for each in self._required(name) if each not in columns]
-        if {"_partition", "_offset"} & {*missing} and name != DEAD_LETTERS and "_n" not in columns:
-            missing.append("_n")
-        for names in ([*missing, PATH], missing) if PATH in carried else (missing,):
+        optional = ["_n", *(["_record"] if name == DEAD_LETTERS and not carrier.has_lost_record else [])]
+        missing = [each for each in (*self._required(name), *optional) if each not in columns]
+        for names in ([*missing, PATH], missing) if carrier.follows else (missing,):
             if (revealed := reveal(frame, names) if names else frame) is not None:
                 return _Output(revealed, names)
         return _Output(frame, [])
 
     def _required(self, name: str) -> list[str]:
         deletes = self.spec.source.deletes and DELETED in sink_of(self.spec, name).written
-        return ["_partition", "_offset", *(["_record"] if name == DEAD_LETTERS else [DELETED.name] if deletes else [])]
+        return ["_partition", "_offset", *([DELETED.name] if deletes else [])]
 
-    def _lost(self, outputs: Mapping[str, _Output]) -> TransformError | None:
+    def _lost(self, outputs: Mapping[str, _Output]) -> bool:
+        """Return whether an output lacks a column that following more operations may bring back."""
+        numbers = ["_n"] if self.spec.source.value.may_give_several_rows else []
+        return any(not {*self._required(name), *numbers} <= {*each.frame.columns} for name, each in outputs.items())
+
+    def _require_positions(self, outputs: Mapping[str, _Output]) -> None:
         for name, output in outputs.items():
             for column in self._required(name):
                 if column not in output.frame.columns:
-                    return lost_column(self.spec, name, column)
-        return None
-
-    def _require_positions(self, outputs: Mapping[str, _Output]) -> None:
-        if error := self._lost(outputs):
-            raise error
+                    raise lost_column(self.spec, name, column)
 
     def _inspect(self, outputs: Mapping[str, _Output]) -> tuple[QueryPlan, dict[str, Traits]]:
         """An aggregate also loses the position, so the plan is judged first, for the better message."""
@@ -130,7 +179,11 @@ class FrameFunction:
         if plan.error:
             raise plan.error
         try:
-            traits = {name: inspect(node) for name, node in zip(outputs, plan.outputs(len(outputs)), strict=True)}
+            for word in self.environment.clocks & clock.KEYWORDS:
+                if word in (name.lower() for name, _ in ATTRIBUTE.findall(plan.analyzed)):
+                    raise Refusal(refusals.ambiguous_clock(word))
+            nodes = zip(outputs, plan.outputs(len(outputs)), strict=True)
+            traits = {name: self._traits(sink_of(self.spec, name), node) for name, node in nodes}
         except Refusal as refusal:
             raise BatchDependent(f"{self.spec.name}: {self.spec.transform} {refusal}") from None
         self._require_positions(outputs)
@@ -141,6 +194,16 @@ class FrameFunction:
             if DELETED in sink_of(self.spec, name).written and (is_replaced or (is_dropped and output.revealed)):
                 raise lost_column(self.spec, name, DELETED.name)
         return plan, traits
+
+    def _traits(self, sink: Sink, output: Node) -> Traits:
+        try:
+            return inspect(output, self.spec.source, self.environment.named)
+        except Refusal as refusal:
+            calls = (node.arguments for node in output.walk() if node.name == "Deduplicate")
+            has_key = any({*sink.key_names} <= {name for name, _ in ATTRIBUTE.findall(each)} for each in calls)
+            if isinstance(sink, First) and has_key and str(refusal) == refusals.DEDUPLICATION:
+                raise Refusal(refusals.repeats_first(sink.name)) from None
+            raise
 
     def _stored(self, name: str, output: _Output) -> DataFrame:
         """Select the columns that reach the sink."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import datetime
-from functools import partial
+from functools import partial, reduce
 
 from pyspark.errors import PySparkException
 from pyspark.sql import Column, DataFrame
@@ -16,6 +16,7 @@ from ratchet.ledger.work import SinkVote, SliceWork
 from ratchet.sinks.lookup import applies_whole_stream, sink_of, sinks_of
 from ratchet.sinks.writer import Into, Written, vote_for
 from ratchet.spark.batch_limits import MAX_ROW_BYTES, batch_limits
+from ratchet.spark.execution.environment import Environment
 from ratchet.spark.execution.failing_record import naming_the_record
 from ratchet.spark.execution.frame_deletions import FrameDeletions
 from ratchet.spark.execution.frame_function import FrameFunction, Outputs, with_txn_time
@@ -24,7 +25,7 @@ from ratchet.spark.execution.frame_streams import FrameStreams
 from ratchet.spark.execution.frame_trial import FrameTrial
 from ratchet.spark.execution.intake import Intake
 from ratchet.spark.execution.numbering import Numbering
-from ratchet.spark.execution.record_cache import RECORD_GUARD, record_cache
+from ratchet.spark.execution.record_cache import record_cache
 from ratchet.spark.execution.repeats import check_rows
 from ratchet.spark.execution.screening import reject
 from ratchet.spark.execution.statements import is_statement_error, needs_numbering, run_statements, sql_errors
@@ -35,9 +36,11 @@ from ratchet.spark.query_plan import QueryPlan
 from ratchet.spark.result import letters_of, rows_of
 from ratchet.spark.version_check import checked
 from ratchet.spark.writing import CheckFailed, Writing, write
+from ratchet.spec.metadata import named_metadata
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql
 from ratchet.transforms.batch_probe import Coverage
+from ratchet.transforms.deletions import POSITION
 from ratchet.transforms.screen import Screen
 
 MIN_TUNED_OFFSETS = 20_000
@@ -67,16 +70,16 @@ def run(
             rows = {sink.name: rows_of(spec, sink, outputs.frames[sink.name]) for sink in sinks_of(spec)[:-1]}
             if DEAD_LETTERS in outputs.frames:
                 rows[DEAD_LETTERS] = _letter_rows(spec, outputs.frames[DEAD_LETTERS])
-            plan = QueryPlan.of(rows.values()) if is_tuned and not outputs.plan.optimized else outputs.plan
         locating = partial(naming_the_record, work, cache.rows, partial(_frames, spec, work.txn_time))
         # Step 2
         with step("decode"):
-            tally, undecodable = cache.fill(omit_record=is_tuned and not plan.may_evaluate(RECORD_GUARD))
+            omits_record = is_tuned and DEAD_LETTERS not in rows and "_record" not in named_metadata(spec)
+            tally, undecodable = cache.fill(omit_record=omits_record)
             tally.add_clearing_sinks(lambda _: clearing_sinks(spec, work.txn_time, cache.rows))
             if not isinstance(spec.transform, Sql):
                 batch = Coverage.sized(sum(tally.records.values()), tally.null_columns)
                 with locating():
-                    FrameTrial(spec, work.txn_time, cache.stored, outputs.is_opaque).run_once(batch)
+                    FrameTrial(spec, work.txn_time, cache.rows, outputs.is_opaque).run_once(batch)
         # Step 3
         with step("write"), locating():
             if is_tuned and tally.row_bytes <= MAX_ROW_BYTES:
@@ -116,18 +119,21 @@ def _write(
         raise
 
 
-def apply_transform(spec: Pipeline, txn_time: datetime | Column, good: DataFrame, *, numbered: bool = True) -> Outputs:
-    """Add `_txn_time` to valid records and transform them.
+def apply_transform(
+    spec: Pipeline, txn_time: datetime, good: DataFrame, *, numbered: bool = True, times: Column | None = None
+) -> Outputs:
+    """Add `_txn_time` to valid records and transform them. Records of several transactions have their own `times`.
 
     Without `numbered`, the caller's job numbers the `unnumbered` sinks' rows, and checks those of the `joined` ones.
     """
-    probe = _probe(spec, txn_time, good)
+    environment = Environment.of(spec, good.sparkSession, txn_time)
+    probe = _probe(environment, with_txn_time(good, txn_time if times is None else times))
     records, rejected = FrameStreams(spec, probe).split(probe.records)
-    outputs = guarded_outputs(spec, records, partial(_checked_outputs, spec))
+    outputs = guarded_outputs(spec, records, partial(_checked_outputs, environment))
     frames = _completed(spec, FrameDeletions(spec, records, probe).apply(outputs.frames), rejected, good)
     if any(frames[name] is not outputs.frames.get(name) for name in frames):
         outputs = replace(outputs, frames=frames, plan=QueryPlan())
-    return _numbered(spec, outputs) if numbered else outputs
+    return replace(_numbered(spec, outputs) if numbered else outputs, reads_clock=bool(environment.clocks))
 
 
 def _numbered(spec: Pipeline, outputs: Outputs) -> Outputs:
@@ -145,35 +151,39 @@ def _completed(
     spec: Pipeline, result: dict[str, DataFrame], rejected: DataFrame | None, good: DataFrame
 ) -> dict[str, DataFrame]:
     """Add the dead letters of `rejected` records, and give each dead letter its record's value."""
-    if rejected is not None:
-        own = result.get(DEAD_LETTERS)
-        result[DEAD_LETTERS] = rejected if own is None else rejected.unionByName(own, allowMissingColumns=True)
-    position, letters = ["_partition", "_offset"], result.get(DEAD_LETTERS)
-    if letters is None or not spec.source.value.may_give_several_rows:
-        return result
-    # Only a record's first row is sure to carry its value.
-    records = good.where(F.col("_n") == 0).select(*position, "_record")
-    return {**result, DEAD_LETTERS: letters.drop("_record").join(records, position, "left")}
+    parts = [each for each in (rejected, result.get(DEAD_LETTERS)) if each is not None]
+    for index, letters in enumerate(parts):
+        # Only a record's first row is sure to carry its value.
+        if "_record" not in letters.columns or spec.source.value.may_give_several_rows:
+            records = good.where(F.col("_n") == 0).select(*POSITION, "_record")
+            parts[index] = letters.drop("_record").join(records, POSITION, "left")
+    if parts:
+        result[DEAD_LETTERS] = reduce(lambda a, b: a.unionByName(b, allowMissingColumns=True), parts)
+    return result
 
 
 def clearing_sinks(spec: Pipeline, txn_time: datetime, good: DataFrame) -> list[str]:
     """Return the sinks that follow a truncation of the source table."""
-    return FrameStreams(spec, _probe(spec, txn_time, good)).clearing_sinks() if applies_whole_stream(spec) else []
+    if not applies_whole_stream(spec):
+        return []
+    probe = _probe(Environment.of(spec, good.sparkSession, txn_time), with_txn_time(good, txn_time))
+    return FrameStreams(spec, probe).clearing_sinks()
 
 
-def _probe(spec: Pipeline, txn_time: datetime | Column, good: DataFrame) -> FrameProbe:
-    function = spec.load_transform()
-    transform = partial(run_statements, spec) if function is None else FrameFunction(spec, function).frames
-    return FrameProbe(with_txn_time(good, txn_time), transform)
+def _probe(environment: Environment, records: DataFrame) -> FrameProbe:
+    if function := environment.spec.load_transform():
+        return FrameProbe(records, FrameFunction(environment, function).frames)
+    return FrameProbe(records, partial(run_statements, environment))
 
 
-def _checked_outputs(spec: Pipeline, records: DataFrame) -> Outputs:
+def _checked_outputs(environment: Environment, records: DataFrame) -> Outputs:
+    spec = environment.spec
     if function := spec.load_transform():
-        outputs = FrameFunction(spec, function)(records)
+        outputs = FrameFunction(environment, function)(records)
         check_dates(spec, outputs.plan.analyzed)
         return outputs
     # SQL was validated with the spec.
-    frames = run_statements(spec, records)
+    frames = run_statements(environment, records)
     return Outputs(frames, unnumbered=frozenset(name for name in frames if needs_numbering(spec, name)))
 
 

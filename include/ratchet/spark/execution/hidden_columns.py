@@ -1,61 +1,73 @@
 """Carries each record's metadata through a DataFrame transform that does not select it.
 
 Spark keeps the keys of an outer join as hidden columns, which survive projections, joins and generators. The records
-are therefore joined to an empty table, and the optimizer removes that join. Hidden columns do not survive `alias` and
-`union`, for which PySpark has no hook, so those methods are wrapped.
+are therefore joined to an empty table, and the optimizer removes that join. Hidden columns do not survive `alias`,
+`union`, views and Python functions, so `HANDLERS` take the place of those methods.
 """
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache, cached_property, wraps
+from functools import cached_property
 from typing import Any
 from uuid import uuid4
 
 import pyarrow as pa
-from pyspark.sql import Column, DataFrame
+from pyspark.sql import Column, DataFrame, SparkSession
 from pyspark.sql import functions as F
-from pyspark.sql.types import IntegerType, StringType, StructType
+from pyspark.sql.types import IntegerType, StringType, StructField, StructType
 
-from ratchet import patches
 from ratchet.spark.failure import is_of_the_engine, is_sparks
 from ratchet.spark.plans.operations import MATCH
 from ratchet.spark.plans.tree import HIDDEN
 from ratchet.spark.tasks import is_connect
+from ratchet.spark.udfs.positions import ADDED
+from ratchet.spec.metadata import METADATA
+from ratchet.spec.source import Topic
+from ratchet.transforms.multiplied import ROW
 
 PATH = "_path"
 """Two numbers for each join and union that a row has passed. At a join, they identify the two rows that it paired."""
-_METADATA = ("_partition", "_offset", "_n", "_deleted", "_record")
-_INPUTS = frozenset({*_METADATA, "_timestamp", "_key", "_headers", "_txn_time"})
+_POSITION = ("_partition", "_offset", "_n")
 _SHOWN = f"{HIDDEN}_shown"
-_FOLLOWED: ContextVar[Carrier | None] = ContextVar("followed", default=None)
 Method = Callable[..., DataFrame]
 
 
 @dataclass
 class Carrier:
-    """One call of a transform. `columns` are those of `records`. `follows` adds `PATH`, and enables most wrappers."""
+    """One call of a transform, which sees the `named` metadata. `follows` adds `PATH`, and enables all handlers."""
 
-    records: DataFrame
-    columns: Iterable[str]
+    spark: SparkSession
+    source: Topic
+    named: frozenset[str]
     follows: bool = False
     has_views: bool = False
+    has_lost_record: bool = False
+    """Whether some rows have regained their position without `_record`."""
 
     @cached_property
     def names(self) -> list[str]:
-        return [*(name for name in _METADATA if name in self.columns), *([PATH] if self.follows else [])]
+        return [
+            *_POSITION,
+            "_record",
+            *(["_deleted"] if self.source.deletes else []),
+            *([PATH] if self.follows else []),
+        ]
 
-    def call(self, function: Callable[[DataFrame], Any]) -> Any:
-        """Call a transform on the records with their hidden columns."""
-        start = F.array().cast("array<bigint>")
-        records = self._hide(self.records, {name: start if name == PATH else F.col(name) for name in self.names})
-        _wrap_methods(type(records))
-        with _following(self):
-            return function(records)
+    def given(self, records: DataFrame) -> DataFrame:
+        """Return the records as the transform gets them."""
+        unnamed = METADATA - self.named - {"_deleted"}
+        values = {name: _no_path() if name == PATH else F.col(name) for name in self.names}
+        return self._hide(records, values, sorted(unnamed))
+
+    def handle(self, handler: Method, method: Method, *args: Any, **named: Any) -> Any:
+        if handler in _FOLLOWING and not self.follows:
+            return method(*args, **named)
+        bound = inspect.signature(method).bind(*args, **named)
+        bound.apply_defaults()
+        return handler(self, method, *bound.args)
 
     def pinned(self, frame: DataFrame) -> DataFrame:
         """Bind a result to this call's views, whose names Spark Connect would resolve after a probe reuses them."""
@@ -66,21 +78,58 @@ class Carrier:
 
     def view(self, method: Method, frame: DataFrame, name: str) -> Any:
         """Each call replaces the views of the one before."""
-        self.has_views = True
+        self.has_views, frame = True, self.with_position(frame)
         return frame.createOrReplaceTempView(name) if method.__name__ == "createTempView" else method(frame, name)
 
-    def _hide(self, frame: DataFrame, values: Mapping[str, Column]) -> DataFrame:
+    def with_position(self, frame: DataFrame) -> DataFrame:
+        """Add the position for an operation that loses hidden columns. `without_position` takes it back."""
+        names = [name for name in _POSITION if name not in frame.columns]
+        is_needed = names and (names != ["_n"] or self.source.value.may_give_several_rows)
+        if not is_needed or self._shown(frame) is None:
+            return frame
+        return reveal(frame, names, metadata={ADDED: True}) or frame
+
+    def without_position(self, frame: DataFrame) -> DataFrame:
+        """Hide the columns that `with_position` has added."""
+        added = [field.name for field in frame.schema if ADDED in field.metadata]
+        defaults = {"_n": F.lit(0), "_record": F.lit(None), PATH: _no_path()}
+        columns = {name: F.col(name) for name in (*_POSITION, "_deleted") if frame.columns.count(name) == 1}
+        if not added or not {*defaults, *columns} >= {*self.names}:
+            return frame
+        self.has_lost_record = True
+        values = ((defaults | columns)[name].alias(f"{_SHOWN}{name}", metadata={"": ""}) for name in self.names)
+        return self._hidden_again(frame.select("*", *values).drop(*({*added} - self.named)))
+
+    def positioned(self, method: Method, frame: DataFrame, *arguments: Any) -> DataFrame:
+        return self.without_position(method(self.with_position(frame), *arguments))
+
+    def mapped(self, method: Method, frame: DataFrame, function: Any, schema: Any, *options: Any) -> DataFrame:
+        if (rows := self.with_position(frame)) is frame:
+            return method(frame, function, schema, *options)
+        rows = rows.select("*", F.monotonically_increasing_id().alias(ROW, metadata={ADDED: True}))
+        declared: Any = StructType.fromDDL(schema) if isinstance(schema, str) else schema
+        added = [field for field in rows.schema if field.name not in (*frame.columns, *declared.names)]
+        fields = [*declared, *(StructField(field.name, field.dataType, True, field.metadata) for field in added)]
+        return self.without_position(method(rows, function, StructType(fields), *options))
+
+    def compared(self, method: Method, *frames: DataFrame) -> DataFrame:
+        """Compare records with their position, so that `orders.subtract(valid)` stays within each."""
+        positioned = [*map(self.with_position, frames)]
+        is_unchanged = any(new is old for new, old in zip(positioned, frames, strict=True))
+        return method(*frames) if is_unchanged else self.without_position(method(*positioned))
+
+    def _hide(self, frame: DataFrame, values: Mapping[str, Column], dropped: Sequence[str] = ()) -> DataFrame:
         hidden = {f"{HIDDEN}{name}": value for name, value in values.items()}
         empty = self._empty.select(*(F.lit(None).alias(name) for name in hidden))
         frame = frame.select("*", *(value.alias(name) for name, value in hidden.items()))
-        return frame.join(empty, [*hidden], "full").drop(*hidden)
+        # A filter could still resolve a column that was dropped after the join.
+        return (frame.drop(*dropped) if dropped else frame).join(empty, [*hidden], "full").drop(*hidden)
 
     @cached_property
     def _empty(self) -> DataFrame:
         """A local relation, which Spark knows to be empty before it moves filters."""
-        spark = self.records.sparkSession
-        rows = [] if is_connect(spark) else pa.table({"id": [0]}).slice(0, 0)
-        return spark.createDataFrame(rows, StructType().add("id", IntegerType()))
+        rows = [] if is_connect(self.spark) else pa.table({"id": [0]}).slice(0, 0)
+        return self.spark.createDataFrame(rows, StructType().add("id", IntegerType()))
 
     def _shown(self, frame: DataFrame) -> DataFrame | None:
         """Return the frame with its hidden columns as ordinary ones, or None if it is not made of records."""
@@ -89,8 +138,9 @@ class Carrier:
 
     def _hidden_again(self, frame: DataFrame, *path: Column) -> DataFrame:
         values = {name: F.col(f"{_SHOWN}{name}") for name in self.names}
-        values[PATH] = F.concat(values[PATH], F.array(*path)) if path else values[PATH]
-        return self._hide(frame, values).drop(*(f"{_SHOWN}{name}" for name in values))
+        if path:
+            values[PATH] = F.concat(values[PATH], F.array(*path))
+        return self._hide(frame, values, [f"{_SHOWN}{name}" for name in values])
 
     def alias(self, method: Method, frame: DataFrame, name: str) -> DataFrame:
         shown = self._shown(frame)
@@ -131,8 +181,8 @@ class Carrier:
     def without_metadata(self, method: Method, frame: DataFrame, *arguments: Any) -> DataFrame:
         """By default `dropna` would drop each record without a key or headers, and `replace` would alter positions."""
         *options, subset = arguments
-        if subset is None and not _INPUTS.isdisjoint(frame.columns):
-            subset = [f"`{name.replace('`', '``')}`" for name in frame.columns if name not in _INPUTS]
+        if subset is None and not METADATA.isdisjoint(frame.columns):
+            subset = [f"`{name.replace('`', '``')}`" for name in frame.columns if name not in METADATA]
         return method(frame, *options, subset)
 
     def distinct(self, method: Method, frame: DataFrame, *arguments: Any) -> DataFrame:
@@ -141,10 +191,13 @@ class Carrier:
         return result if "_offset" in frame.columns else self._hide(result, {"_offset": F.lit("")})
 
 
-def reveal(frame: DataFrame, names: Iterable[str], prefix: str = "") -> DataFrame | None:
+def reveal(
+    frame: DataFrame, names: Iterable[str], prefix: str = "", metadata: dict[str, Any] | None = None
+) -> DataFrame | None:
     """Add hidden columns to a frame, or return None if it has lost them."""
     # A copy would otherwise inherit the mark of a hidden column.
-    columns = (frame.metadataColumn(f"{HIDDEN}{name}").alias(f"{prefix}{name}", metadata={"": ""}) for name in names)
+    metadata = metadata or {"": ""}
+    columns = (frame.metadataColumn(f"{HIDDEN}{name}").alias(f"{prefix}{name}", metadata=metadata) for name in names)
     try:
         # With `drop`, a Connect server resolves the columns now. After a self-join it would use their outdated ids.
         result = frame.select("*", *columns).drop(HIDDEN)
@@ -156,45 +209,25 @@ def reveal(frame: DataFrame, names: Iterable[str], prefix: str = "") -> DataFram
         return None
 
 
-@contextmanager
-def _following(carrier: Carrier | None) -> Iterator[None]:
-    token = _FOLLOWED.set(carrier)
-    try:
-        yield
-    finally:
-        _FOLLOWED.reset(token)
-
-
-@cache
-def _wrap_methods(cls: type[DataFrame]) -> None:
-    """The wrappers affect only the thread that is in `Carrier.call`."""
-    handlers: dict[str, Callable[..., DataFrame]] = {
-        "alias": Carrier.alias,
-        "join": Carrier.join,
-        "crossJoin": _cross_join,
-        **dict.fromkeys(("unpivot", "melt"), Carrier.unpivot),
-        **dict.fromkeys(("dropna", "replace"), Carrier.without_metadata),
-        **dict.fromkeys(("createTempView", "createOrReplaceTempView", "createOrReplaceGlobalTempView"), Carrier.view),
-        **dict.fromkeys(("union", "unionByName"), Carrier.union),
-        **dict.fromkeys(("distinct", "dropDuplicates", "drop_duplicates"), Carrier.distinct),
-    }
-    for name, handler in handlers.items():
-        patches.replace(cls, name, _wrapped(patches.original(cls, name), handler))
+def _no_path() -> Column:
+    return F.array().cast("array<bigint>")
 
 
 def _cross_join(carrier: Carrier, method: Method, left: DataFrame, right: DataFrame) -> DataFrame:
     return carrier.join(lambda a, b, *_: method(a, b), left, right, None, None)
 
 
-def _wrapped(method: Method, handler: Callable[..., DataFrame]) -> Method:
-    @wraps(method)
-    def wrapper(*args: Any, **kwargs: Any) -> DataFrame:
-        carrier = _FOLLOWED.get()
-        if carrier is None or not (carrier.follows or handler in (Carrier.view, Carrier.without_metadata)):
-            return method(*args, **kwargs)
-        bound = inspect.signature(method).bind(*args, **kwargs)
-        bound.apply_defaults()
-        with _following(None):
-            return handler(carrier, method, *bound.args)
-
-    return wrapper
+_FOLLOWING = (Carrier.alias, Carrier.join, _cross_join, Carrier.unpivot, Carrier.union)
+HANDLERS: dict[str, Method] = {
+    "alias": Carrier.alias,
+    "join": Carrier.join,
+    "crossJoin": _cross_join,
+    **dict.fromkeys(("unpivot", "melt"), Carrier.unpivot),
+    **dict.fromkeys(("union", "unionByName"), Carrier.union),
+    **dict.fromkeys(("dropna", "replace"), Carrier.without_metadata),
+    **dict.fromkeys(("createTempView", "createOrReplaceTempView", "createOrReplaceGlobalTempView"), Carrier.view),
+    **dict.fromkeys(("distinct", "dropDuplicates", "drop_duplicates"), Carrier.distinct),
+    **dict.fromkeys(("mapInPandas", "mapInArrow"), Carrier.mapped),
+    **dict.fromkeys(("checkpoint", "localCheckpoint"), Carrier.positioned),
+    **dict.fromkeys(("subtract", "exceptAll", "intersect", "intersectAll"), Carrier.compared),
+}

@@ -40,8 +40,6 @@ _ROW = "_row"
 """All decoded columns as one struct, which Spark caches with a single copy and without statistics."""
 _REPORT = "_tally"
 """The column that is set only in the extra row that ends a task's output."""
-RECORD_GUARD = "ratchet did not cache _record"
-"""The error of a job that reads an omitted `_record`. An optimized plan has this text only if it reads the column."""
 _OMIT_RECORD = "ratchet-omit-record"
 """A job tag, because the plan must not change once the transform has been called on it."""
 
@@ -94,10 +92,6 @@ class RecordCache:
 
     @property
     def rows(self) -> DataFrame:
-        return self.stored.withColumn("_record", F.coalesce("_record", F.raise_error(RECORD_GUARD)))
-
-    @property
-    def stored(self) -> DataFrame:
         """The rows, in which an omitted `_record` is null."""
         return self.decoded.where(F.col(_REPORT).isNull()).select(f"{_ROW}.*")
 

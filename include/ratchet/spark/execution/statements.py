@@ -8,20 +8,24 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from pyspark.errors import AnalysisException, PySparkException, PythonException
-from pyspark.sql import DataFrame
+from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from ratchet.errors import TransformError
 from ratchet.sinks.lookup import sink_of
+from ratchet.spark.execution.environment import Environment
+from ratchet.spark.execution.hidden_columns import Carrier, reveal
 from ratchet.spark.failure import is_of_the_engine, said
+from ratchet.spark.plans.positions import check_positions
+from ratchet.spark.plans.refusals import Refusal
+from ratchet.spark.query_plan import QueryPlan
 from ratchet.spec.functions import SUMS_BELONG_TO_SINKS
+from ratchet.spec.metadata import without_metadata
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql
 from ratchet.spec.statement import Statement, statement_of
 from ratchet.transforms.result import missing_column
 
-_POSITION = "__place"
-"""A struct that carries the hidden columns, since a statement may select columns with the same names."""
 _ERROR_LOCATION = re.compile(
     r"== SQL \(line (\d+), position (\d+)\) ==|\(line (\d+), pos (\d+)\)|; line (\d+) pos (\d+)"
 )
@@ -29,15 +33,17 @@ _TAIL = re.compile(r" SQLSTATE: \w+|\n== SQL|; line \d+ pos \d+")
 _AGGREGATES = ("MISSING_GROUP_BY", "MISSING_AGGREGATION", "UNSUPPORTED_GROUPING_EXPRESSION")
 
 
-def run_statements(spec: Pipeline, records: DataFrame) -> dict[str, DataFrame]:
+def run_statements(environment: Environment, records: DataFrame) -> dict[str, DataFrame]:
     """Return each statement's result by sink, with the hidden position columns.
 
     Spark analyzes the statements but reads nothing yet. Raises TransformError for an invalid statement.
     The caller applies `Numbering` where `needs_numbering` says so.
     """
+    spec = environment.spec
     assert isinstance(spec.transform, Sql)
+    carrier = Carrier(environment.spark, spec.source, environment.named)
     return {
-        name: _apply_statement(spec, name, statement_of(text), records)
+        name: _apply_statement(environment, carrier, name, statement_of(text), records)
         for name, text in spec.transform.statements.items()
     }
 
@@ -73,15 +79,20 @@ def sql_errors(spec: Pipeline, name: str) -> Iterator[None]:
         raise failure from (None if spec.private else error)
 
 
-def _apply_statement(spec: Pipeline, name: str, statement: Statement, records: DataFrame) -> DataFrame:
-    hidden = [c for c in ("_partition", "_offset", "_n", "_deleted", "_record") if c in records.columns]
+def _apply_statement(
+    environment: Environment, carrier: Carrier, name: str, statement: Statement, records: DataFrame
+) -> DataFrame:
+    def expression(text: str) -> Column:
+        return F.expr(without_metadata(environment.timed(text, statement.generated), statement.alias, metadata))
+
+    spec, metadata = environment.spec, sorted(environment.named - {"_deleted"})
     with sql_errors(spec, name):
-        frame = records.alias(statement.alias)
+        frame = carrier.given(records.alias(statement.alias))
         for generator in statement.generators:
-            frame = frame.select("*", F.expr(generator))
+            frame = frame.select("*", expression(generator))
         if statement.condition is not None:
-            frame = frame.where(F.expr(statement.condition))
-        frame = frame.select(*map(F.expr, statement.items), F.struct(*hidden).alias(_POSITION))
+            frame = frame.where(expression(statement.condition))
+        frame = frame.select(*map(expression, statement.items))
         names = frame.schema.names
     actual_names = {each.lower(): each for each in names}
     counts = Counter(each.lower() for each in names)
@@ -97,9 +108,15 @@ def _apply_statement(spec: Pipeline, name: str, statement: Statement, records: D
         if column.name.lower() not in actual_names:
             raise missing_column(spec, name, column, names)
     picked = [F.col(actual_names[each.lower()]).alias(each) for each in wanted if each.lower() in actual_names]
-    overridden = [F.col(each) for each in sorted(statement.made)]
-    position = [F.col(_POSITION)[each].alias(each) for each in hidden if each not in statement.made]
-    return frame.select(*picked, *overridden, *position)
+    hidden = [each for each in carrier.names if each not in statement.made]
+    rows = reveal(frame.select(*picked, *sorted(statement.made)), hidden)
+    assert rows is not None
+    if statement.makes_rows and "_n" in environment.named:
+        try:
+            check_positions(QueryPlan.of([rows]).outputs(1)[0], environment.named)
+        except Refusal as refusal:
+            raise TransformError(f"{spec.name}: statement {name!r} {refusal}") from None
+    return rows
 
 
 def _format_location(location: re.Match[str] | None) -> str:

@@ -52,7 +52,7 @@ def _risks(spec: Pipeline, outputs: Outputs) -> Iterator[tuple[str, Terms, Risks
     offsets = partial(utc_offsets, next(iter(outputs.frames.values())).sparkSession)
     periods_of = cache(partial(disagreements, spark_offsets=offsets))
     for name, terms in zip(outputs.frames, map(Terms, nodes), strict=False):
-        risks: Risks = [each for call in terms.calls if may_pad(spec) for each in roundings(call)]
+        risks: Risks = [*roundings(terms.calls)] if may_pad(spec) else []
         zones = ((call, zone) for call in terms.calls for zone in sorted(converted_zones(call)))
         risks += [Conversion(call, zone, periods) for call, zone in zones if (periods := periods_of(zone))]
         if risks:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 
 from ratchet.spark.plans import refusals
 from ratchet.spark.plans.tree import HIDDEN, Node, ids_in
-from ratchet.spec import functions
+from ratchet.spec import clock, functions
 
 _CALL = re.compile(r"\b(\w+)\((?=[-\d)]|None|\w+[#(])(?![^()]*\)#)")
 """A plan prints strings without quotes, so the arguments must be plausible. A UDF is followed by its id."""
@@ -21,7 +21,7 @@ def check_functions(output: Node) -> None:
     """Raise Refusal if the result depends on the clock, on chance or on the session."""
     # A random join key spreads a skewed join. The probe tells whether it changes the result.
     rules = (
-        (functions.CLOCKS | functions.SESSIONS, ()),
+        ({*clock.CLOCKS, *functions.TIMES_OF_DAY, *functions.SESSIONS} - {"unix_timestamp"}, ()),
         ((functions.CHANCE | functions.PLACES) - _PER_FILE, ("Join", "Generate")),
     )
     for names, ignored in rules:

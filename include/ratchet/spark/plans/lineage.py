@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from ratchet.spark.plans.tree import ATTRIBUTE, HIDDEN, Node
 
 POSITION = frozenset({"_partition", "_offset"})
+NUMBERED_POSITION = POSITION | {"_n"}
 _OPERAND = r"(?:cast\()?\w+#(\d+)L?(?: as \w+\))?"
 _EQUALITY = re.compile(rf"{_OPERAND} (?:=|<=>) {_OPERAND}")
 _ITEM = re.compile(r"(?:^|(?<=[\[(])|(?<=, ))\w+#(\d+)L?(?=,|\]|$)")
@@ -21,6 +22,8 @@ class Lineage:
 
     def __init__(self) -> None:
         self._origins: dict[str, str] = {}
+        self.added: set[str] = set()
+        """The ids of the position's columns where ratchet has added them, as it does to a view."""
 
     def add(self, node: Node) -> None:
         """Record the columns that a node computes. Its inputs must have been added."""
@@ -31,6 +34,11 @@ class Lineage:
             self._origins.setdefault(number, f"?{name}")
         for alias in node.aliases:
             origin = _FILLED.sub(r"\1", _EITHER.sub(r"\1", self.of(alias.expression)))
+            if alias.name in NUMBERED_POSITION and alias.expression.startswith(HIDDEN):
+                origin = alias.name
+                self.added.add(alias.id)
+            elif (copied := ATTRIBUTE.fullmatch(alias.expression)) and copied[2] in self.added:
+                self.added.add(alias.id)
             is_name = re.fullmatch(r"\??\w+", origin) and not alias.name.startswith(HIDDEN)
             self._origins[alias.id] = origin if is_name else f"?{abs(hash((origin, alias.name.startswith(HIDDEN))))}"
 
@@ -43,6 +51,7 @@ class Lineage:
         for name, number in ATTRIBUTE.findall(node.arguments):
             if name in known and self._origins.get(number) == f"?{name}":
                 self._origins[number] = self.of_id(known[name])
+                self.added |= {number} if known[name] in self.added else set()
 
     def of(self, expression: str) -> str:
         """Replace each column with its origin. Those from outside the records have a question mark."""

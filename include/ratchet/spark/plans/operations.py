@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from ratchet.spark.plans import refusals
 from ratchet.spark.plans.expressions import check_functions, used_expressions
-from ratchet.spark.plans.lineage import POSITION, Lineage, equalities, items
+from ratchet.spark.plans.lineage import NUMBERED_POSITION, POSITION, Lineage, equalities, items
+from ratchet.spark.plans.positions import check_positions
 from ratchet.spark.plans.refusals import Refusal
 from ratchet.spark.plans.tree import ATTRIBUTE, HIDDEN, Node, ids_in
+from ratchet.spec.source import Topic
 
 MATCH = f"{HIDDEN}_match"
 """The column that identifies the reference row of a join."""
+_REGAINED = f"null AS {HIDDEN}_shown_record#"
+"""Marks the node at which rows that have lost their hidden columns get back their position."""
 _TRANSPARENT = {"Project", "SubqueryAlias", "View", "ResolvedHint", "CollectMetrics", "EventTimeWatermark"}
 _SHUFFLES = {"Sort", "Repartition", "RepartitionByExpression", "RebalancePartitions"}
 _GENERATORS = {"Generate", "Expand"}
@@ -41,7 +45,7 @@ class Traits:
     joins: bool = False
     """A join to reference data can repeat them."""
     has_unmarked_join: bool = False
-    """Such a join has no `MATCH` column."""
+    """Such a join has no `MATCH` column, or its rows have lost their path since."""
     reorders: bool = False
     """An operation other than such a join loses their order."""
     is_opaque: bool = False
@@ -65,22 +69,23 @@ class _Rows:
     """If the rows are a lookup of distinct keys: for each key's origin, the ids of the columns that equal it."""
 
 
-def inspect(output: Node) -> Traits:
-    """Return the traits of one output's plan, or raise Refusal."""
-    walk = _Walk(output)
+def inspect(output: Node, source: Topic, named: Collection[str]) -> Traits:
+    """Return the traits of one output's plan, or raise Refusal. `named` is the metadata that the transform names."""
+    walk = _Walk(output, source)
     rows = walk.run()
     if rows and rows.keys is not None:
         raise Refusal(refusals.DEDUPLICATION)
     check_functions(output)
+    check_positions(output, named)
     return walk.traits
 
 
 class _Walk:
     """Visits each node after its inputs. The result of reference data is None."""
 
-    def __init__(self, output: Node) -> None:
+    def __init__(self, output: Node, source: Topic) -> None:
         self.traits, self._lineage = Traits(), Lineage()
-        self._output = output
+        self._output, self._source = output, source
         self._used = {id(node) for node, _ in used_expressions(output)}
         self._results: dict[int, _Rows | None] = {}
         self._tables: dict[str, Node] = {}
@@ -138,6 +143,10 @@ class _Walk:
     def _unary(self, node: Node, rows: _Rows) -> _Rows:
         name, traits = node.name, self.traits
         traits.reorders |= rows.keys is None and name in _REORDERING
+        if _REGAINED in node.arguments:
+            below = {each.name for each in node.walk() if not each.is_carrier}
+            traits.has_unmarked_join |= traits.joins and bool(below & {"Join", "LateralJoin"})
+            traits.reorders |= "Union" in below
         if name == "Filter":
             return rows if rows.keys else self._selected(rows, node)
         if name in _FUNCTIONS:
@@ -177,16 +186,23 @@ class _Walk:
     def _distinct(self, node: Node, rows: _Rows) -> _Rows:
         columns = node.children[0].columns
         keys = ids_in(node.arguments) if node.name == "Deduplicate" else columns
-        # Without a list of columns, the metadata makes every record distinct, which is not what the author meant.
-        if {"_record", "_txn_time"} <= {*map(self._lineage.of_id, keys)}:
-            raise Refusal(refusals.DEDUPLICATION)
-        if self._is_local(rows, keys):
-            return rows
         # Spark 4.0 also passes hidden columns through.
         hidden = {number for name, number in ATTRIBUTE.findall(node.children[0].arguments) if name.startswith(HIDDEN)}
-        if rows.keys is not None or not keys or {*keys} - hidden != {*columns} - hidden:
+        is_whole_row = {*keys} - hidden == {*columns} - hidden
+        if self._is_local(rows, keys):
+            if rows.keys is None and is_whole_row and self._is_defeated({*keys} - hidden):
+                raise Refusal(refusals.DEDUPLICATION)
+            return rows
+        if rows.keys is not None or not keys or not is_whole_row:
             raise Refusal(refusals.DEDUPLICATION)
         return self._lookup(rows, keys)
+
+    def _is_defeated(self, keys: set[str]) -> bool:
+        """Return whether the position makes every row distinct, although the author meant to compare values."""
+        traits = self.traits
+        has_several = self._source.value.may_give_several_rows or traits.generates or traits.unites or traits.joins
+        has_values = not {*map(self._lineage.of_id, keys)} <= NUMBERED_POSITION
+        return has_values and not (has_several and self._lineage.added.isdisjoint(keys))
 
     def _lookup(self, rows: _Rows, ids: list[str]) -> _Rows:
         keys = {self._lineage.of_id(each): frozenset({each}) for each in ids}
@@ -205,7 +221,7 @@ class _Walk:
         branches = [each for each in inputs if each]
         if any(each.keys is not None for each in branches):
             raise Refusal(refusals.DEDUPLICATION)
-        if node.name != "Union" and not self._lineage.has_position(node.children[0].columns):
+        if node.name != "Union" and not self._compares_within_records(node.children[0]):
             raise Refusal(refusals.JOIN)
         if inputs[0] is None:
             self._lineage.add_by_name(node.children[0], node.children[-1])
@@ -213,6 +229,13 @@ class _Walk:
         self.traits.reorders |= node.name != "Union"
         shared = frozenset[_Filter].intersection(*(each.filters for each in branches))
         return _Rows(shared | {_combined(node.name, branches)})
+
+    def _compares_within_records(self, rows: Node) -> bool:
+        """A position that ratchet has added counts only beside all source columns, as in `orders.subtract(valid)`."""
+        ids = {*rows.columns}
+        names = {name for node in rows.walk() for name, number in ATTRIBUTE.findall(node.arguments) if number in ids}
+        is_whole = {column.name for column in self._source.columns} <= names
+        return self._lineage.has_position(ids) and (is_whole or self._lineage.added.isdisjoint(ids))
 
     def _join(self, node: Node, left: _Rows | None, right: _Rows | None) -> _Rows:
         kind, _, condition = node.arguments.partition(", ")

@@ -36,10 +36,40 @@ UNMATCHED = (
     f"selects rows of a reference table by whether a record matches them, {_BATCH} "
     "Use an inner join, or a left join with the records on the left."
 )
+SHARED_NUMBER = (
+    "reads _n after a generator or union, where all rows of a record still have the same number. Tell exploded rows "
+    "apart by the index that posexplode gives, and united ones by a literal. For the number that the record's row had "
+    "in the source, copy _n to another column first."
+)
 UNREADABLE = (
     "cannot be checked, because Spark does not show its whole plan. Raise spark.sql.debug.maxToStringFields and "
     "spark.sql.maxPlanStringLength."
 )
+
+
+def repeats_first(sink: str) -> str:
+    return (
+        f"uses dropDuplicates or distinct on the records, {_BATCH} "
+        f"Remove that call, because sink {sink!r} is a First that removes these duplicates across all transactions."
+    )
+
+
+def unnamed_position(column: str) -> str:
+    return (
+        f"computes a value from {column} without naming it, as * does in a view, where ratchet adds the position. "
+        "List the columns that you mean, in the transform's module."
+    )
+
+
+def whole_row(metadata: list[str]) -> str:
+    return (
+        f"computes a value from all columns, as * and df.columns do, and they include {', '.join(metadata)}. A hash of "
+        "those would differ between duplicates. Leave them out of the value, or rename those that belong in it."
+    )
+
+
+def ambiguous_clock(word: str) -> str:
+    return f"has a column named {word}, and that word in SQL. Write {word}() for the clock, or `{word}` for the column."
 
 
 def unknown(node: str) -> str:
@@ -50,4 +80,4 @@ def unknown(node: str) -> str:
 
 
 def call(function: str) -> str:
-    return f"calls {function}(), but {functions.instead_of(function)}."
+    return f"calls {function}(), but {functions.instead_of(function) or functions.CLOCK}."

@@ -41,7 +41,11 @@ class Term:
     def is_numeric(self) -> bool:
         """Whether the decimal places of the inputs can reach the result."""
         is_other_cast = self.function == "try_cast" and not self.inputs[-1].text.startswith(("decimal", "double"))
-        return self.function in _NUMERIC and not is_other_cast and not re.search("[<=>]", self.text)
+        return self.function in _NUMERIC and not is_other_cast and not self.is_comparison
+
+    @property
+    def is_comparison(self) -> bool:
+        return bool(re.search("[<=>]", self.text))
 
     def sources(self, is_followed: Callable[[Term], bool]) -> list[Term]:
         """Return the inputs that are followed, their inputs that are followed, and so on."""

@@ -15,7 +15,7 @@ _LINE = re.compile(r"^((?:[ :]{3})*[+:]- |)[!']?([A-Z]\w*) ?(.*)$")
 _INDENT = 3
 _SOURCE = re.compile(rf" _partition#\d+ AS {HIDDEN}_partition#")
 _ALIAS = re.compile(r" AS ((?:(?! AS )[^#])*)#(\d+)L?(?:, |\])")
-_PASSED_ON = re.compile(r"\[?(?:\w+#\d+L?, )*")
+_PASSED_ON = re.compile(r"\[?(?:(?:\w*\([^#()]*\)|\w+)#\d+L?, )*")
 
 
 @dataclass(frozen=True)

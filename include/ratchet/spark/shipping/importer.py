@@ -15,8 +15,9 @@ import sys
 import time
 import zlib
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import spec_from_file_location
 from pathlib import Path
@@ -27,6 +28,8 @@ from ratchet.errors import OtherCode
 from ratchet.spark.shipping.reaper import end_daemon_with_last_worker
 from ratchet.spark.shipping.snapshot import MAX_BYTES, MAX_FILES, Package, digests, read_file, source_names
 from ratchet.spark.upload.launcher import UNUSED_SECONDS
+from ratchet.spec.user_modules import forget
+from ratchet.transforms.shifted_clock import shifted_clock
 
 _LABEL = re.compile(rb"<ratchet-code (?:run|preview)((?: [^ =>]+=\w+)*)>")
 
@@ -35,6 +38,16 @@ def label_of(packages: Sequence[Package], *, preview: bool) -> bytes:
     """Describe a task's code in a form that a worker can find in the task's raw bytes."""
     versions = "".join(f" {package.name}={package.digest}" for package in packages)
     return f"<ratchet-code {'preview' if preview else 'run'}{versions}>".encode()
+
+
+@dataclass(frozen=True)
+class Job:
+    """The tasks that share the user's modules."""
+
+    id: str
+    packages: frozenset[str]
+    """The user's own packages, whether or not they come with the tasks."""
+    shift: timedelta | None
 
 
 @dataclass(frozen=True)
@@ -54,26 +67,27 @@ class Importer:
         self._locations: dict[str, _Location] = {}
         self._preview: bytes | None = None
         """The label of the undeployed code that this process has run."""
+        self._job: Job | None = None
+        self._clock = ExitStack()
 
     @property
     def is_used(self) -> bool:
         return bool(self._locations)
 
-    def activate(self, label: bytes, packed: bytes, *, preview: bool) -> None:
-        """Import these packages from now on, and forget the modules of other versions."""
+    def activate(self, label: bytes, packed: bytes, job: Job, *, preview: bool) -> None:
+        """Import these packages from now on, and forget the modules of other jobs."""
         if preview:
             end_daemon_with_last_worker()
         packages: list[Package] = pickle.loads(zlib.decompress(packed))
         self._packages = {package.name: package for package in packages}
         locations = {package.name: self._locate(package, preview) for package in packages}
-        has_moved = any(self._locations.get(name, location) != location for name, location in locations.items())
-        if has_moved or any(self._is_stale(name, module) for name, module in list(sys.modules.items())):
-            # Modules refer to each other across packages, so all of them go.
-            tops = {*self._locations, *locations}
-            for name in [name for name in sys.modules if name.partition(".")[0] in tops]:
-                del sys.modules[name]
-            self._locations.clear()
+        if job != self._job:
+            self._clock.close()
+            forget({*self._locations, *locations, *job.packages})
             importlib.invalidate_caches()
+            if job.shift is not None:
+                self._clock.enter_context(shifted_clock(job.packages, job.shift))
+            self._job = job
         self._locations |= locations
         if preview and not all(location.is_installed for location in locations.values()):
             self._preview = label
@@ -81,8 +95,11 @@ class Importer:
             sys.meta_path.insert(0, self)
 
     def deactivate(self) -> None:
-        """End a task. Its modules stay loaded for the next task of the same version."""
+        """End a task. Its modules stay loaded for the next task of the same job."""
         self._packages = {}
+        if self._job and self._job.shift is not None:
+            self._clock.close()
+            self._job = None
 
     def conflicts_with(self, task: bytes) -> bool:
         """Whether the task that starts with these bytes needs a new interpreter.
@@ -118,17 +135,6 @@ class Importer:
             spec.submodule_search_locations = _NamespacePath(map(str, paths))
         return spec
 
-    def _is_stale(self, name: str, module: ModuleType) -> bool:
-        package = self._packages.get(name.partition(".")[0])
-        if package is None:
-            return False
-        if package.name not in self._locations:
-            return True
-        file, loader = _source_name(package, name), getattr(module, "__loader__", None)
-        if file is None or not isinstance(loader, SourceFileLoader):
-            return False
-        return not isinstance(loader, _Loader) or loader.source != package.files[file]
-
     def _locate(self, package: Package, preview: bool) -> _Location:
         installed = self._installed_paths(package.name)
         with_data = [*package.imported, *(name for name in package.files if not name.endswith(".py"))]
@@ -155,10 +161,10 @@ class Importer:
 class _Loader(SourceFileLoader):
     def __init__(self, name: str, path: str, source: bytes):
         super().__init__(name, path)
-        self.source = source
+        self._source = source
 
     def get_code(self, fullname: str) -> CodeType:
-        return compile(self.source, self.path, "exec", dont_inherit=True)
+        return compile(self._source, self.path, "exec", dont_inherit=True)
 
 
 class _NamespacePath(list[str]):

@@ -12,9 +12,12 @@ import pickle
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
 from dataclasses import replace
+from datetime import timedelta
 from functools import cache
 from typing import Any, cast
+from uuid import uuid4
 from weakref import WeakKeyDictionary
 
 from pyspark import cloudpickle
@@ -28,20 +31,33 @@ from ratchet.spark.shipping.unpickling import Call
 from ratchet.spark.udfs import hooks
 from ratchet.spark.version_check import library_check
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.user_modules import own_packages
+from ratchet.transforms.shifted_clock import SHIFT
 
 Wrap = Callable[[bytes], bytes]
 _CLIENTS: WeakKeyDictionary[object, Wrap] = WeakKeyDictionary()
+_JOB: ContextVar[str] = ContextVar("job")
 
 
-def send_with_session(session: SparkSession, packages: Sequence[Package], *, preview: bool) -> None:
+@contextmanager
+def separate_job() -> Iterator[None]:
+    """Have workers import the user's modules afresh for this block, although its client serves several jobs."""
+    token = _JOB.set(uuid4().hex)
+    try:
+        yield
+    finally:
+        _JOB.reset(token)
+
+
+def send_with_session(session: SparkSession, spec: Pipeline, packages: Sequence[Package], *, preview: bool) -> None:
     """Send the packages with this Connect client's functions. Other clients of the same session are not affected."""
     _hook_connect()
-    _CLIENTS[session.client] = wrapper(packages, preview=preview)
+    _CLIENTS[session.client] = wrapper(packages, own_packages(spec.worker_modules), preview=preview)
 
 
 def send_with_application(packages: Sequence[Package]) -> None:
     """Send the packages with all functions of this submitted application."""
-    _hook_classic(wrapper(packages, preview=False))
+    _hook_classic(wrapper(packages, frozenset(each.name for each in packages), preview=False))
 
 
 @contextmanager
@@ -58,9 +74,12 @@ def sending_in_test(session: SparkSession, spec: Pipeline) -> Iterator[None]:
             return pickle.loads(plain)
         return pickle.loads(shipped)
 
+    @cache
+    def ship() -> Wrap:
+        return wrapper(packages_of(modules_for(spec)), own_packages(spec.worker_modules), preview=False)
+
     def wrap(command: bytes) -> bytes:
-        shipped = wrapper(packages_of(modules_for(spec)), preview=False)(command)
-        return cloudpickle.dumps(Call(load, (shipped, command, cloudpickle.dumps(library_check()))))
+        return cloudpickle.dumps(Call(load, (ship()(command), command, cloudpickle.dumps(library_check()))))
 
     with ExitStack() as stack:
         if not hasattr(session, "session_id"):
@@ -89,23 +108,23 @@ def _hook_classic(wrap: Wrap) -> Callable[[], None]:
     return undo.close
 
 
-def wrapper(packages: Sequence[Package], *, preview: bool) -> Wrap:
+def wrapper(packages: Sequence[Package], own: frozenset[str], *, preview: bool) -> Wrap:
     """Return a function that changes a pickle, so that loading it first activates the packages."""
-    check, label = library_check(), label_of(packages, preview=preview)
+    check, label, job_id = library_check(), label_of(packages, preview=preview), uuid4().hex
     if preview:
         packages = [replace(each, unsent=digests(each.paths, each.unsent)) for each in packages]
     packed = zlib.compress(pickle.dumps(list(packages)), 1)
 
     # A nested function is pickled by value, so the check also runs on executors with an older ratchet.
-    def load(label: bytes, packed: bytes, command: bytes) -> object:
+    def load(label: bytes, packed: bytes, job: str, shift: timedelta | None, command: bytes) -> object:
         check()
-        from ratchet.spark.shipping.importer import IMPORTER
+        from ratchet.spark.shipping.importer import IMPORTER, Job
         from ratchet.spark.shipping.unpickling import load_function
 
-        IMPORTER.activate(label, packed, preview=preview)
+        IMPORTER.activate(label, packed, Job(job, own, shift), preview=preview)
         return load_function(command)
 
-    return lambda command: cloudpickle.dumps(Call(load, (label, packed, command)))
+    return lambda command: cloudpickle.dumps(Call(load, (label, packed, _JOB.get(job_id), SHIFT.get(), command)))
 
 
 @cache

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import io
 import pickle
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from itertools import islice
@@ -19,6 +19,8 @@ from ratchet.spark.deployment import archive, credentials
 from ratchet.spec import code, project
 from ratchet.spec.data_files import CREDENTIAL_SUFFIXES
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.reference import import_user_module
+from ratchet.spec.user_modules import fresh_modules, own_packages
 
 MAX_BYTES = 4_000_000
 """The limit per package, because every task carries the files. Imported modules are always included."""
@@ -47,10 +49,19 @@ class Package:
 
 def modules_for(spec: Pipeline, include: Iterable[str] = ()) -> set[str]:
     """Return the modules of the transforms, of the spec's custom classes and of `include`, with their local imports."""
-    references = _References(io.BytesIO())
-    references.dump(spec)
-    local = filter(_is_local, {*references.modules, *include} - {"__main__"})
+    local = filter(_is_local, {*(each.__module__ for each in _references(spec)), *include} - {"__main__"})
     return {name for module in {*spec.worker_modules, *local} for name in code.local_modules(module)}
+
+
+@contextmanager
+def imported_afresh(spec: Pipeline) -> Iterator[None]:
+    """Let the block import the transform's packages again. The spec's own classes stay, as they are pickled by name."""
+    packages, references = own_packages(spec.transform_modules), _references(spec)
+    with fresh_modules(packages):
+        for each in references:
+            if each.__module__.partition(".")[0] in packages and each.__qualname__.isidentifier():
+                setattr(import_user_module(each.__module__), each.__qualname__, each)
+        yield
 
 
 def packages_of(modules: set[str]) -> list[Package]:
@@ -110,13 +121,14 @@ def _is_local(module: str) -> bool:
     return top not in code.PROVIDED and not all(map(project.is_installed, archive.paths_of(top)))
 
 
-class _References(cloudpickle.Pickler):
-    """Collects the modules that a worker imports when it unpickles an object."""
+def _references(spec: Pipeline) -> list[Any]:
+    """Return the classes and functions that a worker imports when it unpickles the spec."""
+    references: list[Any] = []
 
-    def __init__(self, file: io.BytesIO):
-        super().__init__(file, pickle.HIGHEST_PROTOCOL)
-        self.modules: set[str] = set()
+    class Pickler(cloudpickle.Pickler):
+        def persistent_id(self, obj: Any) -> None:
+            if isinstance(obj, type | FunctionType) and obj.__module__:
+                references.append(obj)
 
-    def persistent_id(self, obj: Any) -> None:
-        if isinstance(obj, type | FunctionType) and obj.__module__:
-            self.modules.add(obj.__module__)
+    Pickler(io.BytesIO(), pickle.HIGHEST_PROTOCOL).dump(spec)
+    return references

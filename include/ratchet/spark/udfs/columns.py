@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Any
 
 import numpy as np
 import pandas as pd
 import pyarrow as pa
-from pyspark.sql.pandas.types import from_arrow_type, to_arrow_type
+from pyspark.sql.pandas.types import to_arrow_type
 from pyspark.sql.types import DataType, StructType
 
-from ratchet.spark.udfs.values import EXACT_FLOATS, INTEGER_BITS, MAX_FLOAT32, Convert, converter
+from ratchet.transforms.arrow_conversion import array_converter, exact_cast
+from ratchet.transforms.conversion import INTEGER_BITS, Convert, converter
+
+_UTC = ("None", "UTC")
 
 
 def pandas_converter(declared: DataType, udf: str, whole: DataType | None = None) -> Convert:
     """Return a function that gives a Series or DataFrame the declared type. Spark reports any other object."""
-    convert, name = converter(declared, udf, nan_is_null=True, whole=whole), declared.typeName()
+    convert, name = converter(declared, f"the UDF {udf}", nan_is_null=True, whole=whole), declared.typeName()
     dtype = _dtype(name)
     fields = declared.fields if isinstance(declared, StructType) else []
     parts = [pandas_converter(field.dataType, udf, whole or declared) for field in fields]
@@ -33,7 +35,7 @@ def pandas_converter(declared: DataType, udf: str, whole: DataType | None = None
             column = pd.Series(column, dtype=object if isinstance(column, list) else None)
         if not isinstance(column, pd.Series):
             return column
-        if not _fits(column, name):
+        if not _fits(column, declared):
             return pd.Series([convert(value) for value in column.tolist()], column.index, dtype)
         if name == "string":
             return column
@@ -51,27 +53,14 @@ def _dtype(name: str) -> Any:
     return {"double": "float64", "float": "float64", "boolean": "boolean"}.get(name, object)
 
 
-def _fits(column: pd.Series[Any], name: str) -> bool:
-    """Return whether `astype` is sure to be exact for this Spark type."""
-    kind = column.dtype.kind
-    if name == "string":
+def _fits(column: pd.Series[Any], declared: DataType) -> bool:
+    """Return whether `astype` is sure to be exact."""
+    if (name := declared.typeName()) == "string":
         return pd.api.types.infer_dtype(column) == "string"
-    if name.startswith("timestamp") and kind == "M" and not isinstance(column.dtype, pd.ArrowDtype):
-        return str(column.dt.tz) in ("None", "UTC") and not column.dt.nanosecond.any()
-    if (name, kind) in (("boolean", "b"), ("double", "f")):
-        return True
-    if kind not in "iuf" or name not in (*INTEGER_BITS, "double", "float"):
+    if column.dtype.kind == "M" and (isinstance(column.dtype, pd.ArrowDtype) or str(column.dt.tz) not in _UTC):
         return False
-    numbers = column.dropna().to_numpy()
-    if not len(numbers):
-        return True
-    if name in INTEGER_BITS:
-        limit = 2 ** (INTEGER_BITS[name] - 1)
-        if kind == "f":
-            limit = min(limit, EXACT_FLOATS) if (np.floor(numbers) == numbers).all() else 0
-    else:
-        limit = EXACT_FLOATS if name == "double" else MAX_FLOAT32 if kind == "f" else 2**24
-    return -limit < numbers.min().item() and numbers.max().item() < limit
+    is_plain = column.dtype.kind in "iufbM" and _dtype(name) is not object
+    return is_plain and exact_cast(pa.Array.from_pandas(column), _arrow_type(declared)) is not None
 
 
 def _positions(names: list[str], labels: Sequence[object]) -> Sequence[int]:
@@ -81,19 +70,7 @@ def _positions(names: list[str], labels: Sequence[object]) -> Sequence[int]:
 
 def arrow_converter(declared: DataType, udf: str, whole: DataType | None = None) -> Convert:
     """Return a function that gives an Arrow array the declared type. Spark reports any other object."""
-    convert, target = converter(declared, udf, whole=whole), _arrow_type(declared)
-
-    def convert_array(column: Any) -> Any:
-        if not isinstance(column, pa.Array | pa.ChunkedArray) or column.type == target:
-            return column
-        with suppress(pa.ArrowException, TypeError):
-            is_widened = pa.types.is_integer(column.type) and declared.typeName() in (*INTEGER_BITS, "double")
-            if is_widened or from_arrow_type(column.type).simpleString() == declared.simpleString():
-                # A safe cast raises if it would change an integer or a time.
-                return column.cast(target)
-        return pa.array([convert(value) for value in column.to_pylist()], target)
-
-    return convert_array
+    return array_converter(_arrow_type(declared), f"the UDF {udf}", declared, whole)
 
 
 def table_converter(declared: StructType, udf: str) -> Convert:

@@ -20,7 +20,8 @@ from pyspark.sql.types import DataType
 from ratchet import patches
 from ratchet.errors import TransformError
 from ratchet.spark.shipping.unpickling import Call
-from ratchet.spark.udfs import arguments, columns, values, worker, wrappers
+from ratchet.spark.udfs import arguments, columns, positions, worker, wrappers
+from ratchet.transforms import arrow_conversion, conversion, multiplied
 from ratchet.values.own_code import place
 
 _PICKLED, _ARROW, _PICKLED_TABLE, _ARROW_TABLE = 100, 101, 300, 301
@@ -29,21 +30,21 @@ _WRAPPERS: dict[int, wrappers.Wrapper] = {
     _ARROW: wrappers.plain_in_arrow,
     200: wrappers.pandas_scalar,
     204: wrappers.pandas_scalar_iterator,
-    205: wrappers.pandas_map,
-    216: wrappers.pandas_group_iterator,
-    **dict.fromkeys((201, 206), wrappers.pandas_group),
+    205: wrappers.of_tables(wrappers.pandas_map),
+    216: wrappers.of_tables(wrappers.pandas_group_iterator),
+    **dict.fromkeys((201, 206), wrappers.of_tables(wrappers.pandas_group)),
     **dict.fromkeys((202, 203, 217), wrappers.pandas_aggregate),
     250: wrappers.arrow_scalar,
     251: wrappers.arrow_scalar_iterator,
-    **dict.fromkeys((207, 215), wrappers.arrow_map),
-    **dict.fromkeys((209, 210), wrappers.arrow_group),
+    **dict.fromkeys((207, 215), wrappers.of_tables(wrappers.arrow_map)),
+    **dict.fromkeys((209, 210), wrappers.of_tables(wrappers.arrow_group)),
     **dict.fromkeys((252, 253, 254), wrappers.plain),
     _PICKLED_TABLE: wrappers.plain_table,
     302: wrappers.arrow_table,
 }
 """By `PythonEvalType`, whose numbers are part of Spark's protocol. Older versions lack some of its names."""
 
-for _module in (arguments, columns, values, worker, wrappers):
+for _module in (arguments, arrow_conversion, columns, conversion, multiplied, positions, worker, wrappers):
     cloudpickle.register_pickle_by_value(_module)
 
 

@@ -11,7 +11,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any
 
-from ratchet.spark.udfs.values import UdfError
+from ratchet.transforms.conversion import ConversionError
 
 _PANDAS_CONVERSIONS = (
     ("pyspark.sql.conversion", "ArrowArrayToPandasConversion", "convert"),
@@ -64,7 +64,9 @@ def prepare_worker() -> Worker:
 
 
 def refuse_pandas(udf: str, *_: object) -> None:
-    raise UdfError(f"Spark passes the values of the UDF {udf} through pandas, which alters them. Set useArrow=False.")
+    raise ConversionError(
+        f"Spark passes the values of the UDF {udf} through pandas, which alters them. Set useArrow=False."
+    )
 
 
 def _set_zone(zone: str | None) -> None:

@@ -15,8 +15,9 @@ from pyspark.sql.types import DataType, IntegralType, StructType
 
 from ratchet.spark.udfs.arguments import as_in_pyspark, exact, joined, pieces, with_nan
 from ratchet.spark.udfs.columns import arrow_converter, pandas_converter, table_converter
-from ratchet.spark.udfs.values import Convert, UdfError, converter
+from ratchet.spark.udfs.positions import keeping_positions
 from ratchet.spark.udfs.worker import Worker, refuse_pandas
+from ratchet.transforms.conversion import ConversionError, Convert, converter
 
 Function = Callable[..., Any]
 Wrapper = Callable[[Worker, Any, Any, str], Any]
@@ -45,11 +46,20 @@ def _each(convert: Convert, results: Any) -> Any:
 
 def _use_pandas(worker: Worker, udf: str) -> None:
     if not worker.correct_pandas(exact):
-        raise UdfError(f"this version of Spark cannot give exact integers to the pandas UDF {udf}. Use a plain UDF.")
+        raise ConversionError(
+            f"this version of Spark cannot give exact integers to the pandas UDF {udf}. Use a plain UDF."
+        )
+
+
+def of_tables(wrapper: Wrapper) -> Wrapper:
+    """Extend the wrapper of a function that takes whole rows, and can return any number."""
+    return lambda worker, function, declared, udf: wrapper(
+        worker, _held(worker, keeping_positions(function, declared, udf), function), declared, udf
+    )
 
 
 def plain(worker: Worker, function: Function, declared: DataType, udf: str) -> Function:
-    return _returning(worker, function, converter(declared, udf))
+    return _returning(worker, function, converter(declared, f"the UDF {udf}"))
 
 
 def plain_in_arrow(worker: Worker, function: Function, declared: DataType, udf: str) -> Function:
@@ -77,7 +87,9 @@ def pandas_scalar(worker: Worker, function: Function, declared: DataType, udf: s
                     raise
                 result = call(retry, list(named))
             if rows is not None and len(result) != len(rows):
-                raise UdfError(f"the UDF {udf} returned {len(result)} rows for {len(rows)}. Return one for each.")
+                raise ConversionError(
+                    f"the UDF {udf} returned {len(result)} rows for {len(rows)}. Return one for each."
+                )
             positions.append(rows)
             results.append(convert(result))
         result = joined(positions, results)
@@ -88,7 +100,7 @@ def pandas_scalar(worker: Worker, function: Function, declared: DataType, udf: s
                 whole = np.asarray(call(as_in_pyspark([*args, *named.values()]), list(named)).isna())
             # The split would hide this from ratchet's probe, and leave the nulls as they are.
             if whole.shape == nulls.shape and (nulls & ~whole).any():
-                raise UdfError(
+                raise ConversionError(
                     f"the UDF {udf} fills nulls from other rows, so its result depends on the batch. Fill them from "
                     "the same row or with a constant."
                 )
@@ -144,7 +156,7 @@ def pandas_group_iterator(worker: Worker, function: Function, declared: DataType
 
 def pandas_aggregate(worker: Worker, function: Function, declared: DataType, udf: str) -> Function:
     _use_pandas(worker, udf)
-    convert = converter(declared, udf, nan_is_null=True)
+    convert = converter(declared, f"the UDF {udf}", nan_is_null=True)
     # Spark puts a window's results into one Series, where None would make floats of the integers.
     null = pd.NA if isinstance(declared, IntegralType) else None
     return _returning(worker, function, lambda value: null if (result := convert(value)) is None else result)
@@ -167,7 +179,7 @@ def arrow_map(worker: Worker, function: Function, declared: StructType, udf: str
 
 
 def plain_table(worker: Worker, handler: type, declared: StructType, udf: str) -> type:
-    convert = converter(declared, udf)
+    convert = converter(declared, f"the UDF {udf}")
     # Only a row of one column may be a bare value.
     is_bare = len(declared) == 1
     return _table(worker, handler, lambda row: convert((row,) if is_bare and not _is_row(row) else row))

@@ -1,4 +1,4 @@
-"""The joins of a library that ratchet cannot watch."""
+"""An Arrow transform must number the rows that it multiplies, whichever library does it."""
 
 import duckdb
 import pyarrow as pa
@@ -32,6 +32,6 @@ def total(transform):
 
 
 def test_duckdb_may_repeat_a_record_only_with_numbers():
-    with pytest.raises(TransformError, match="a join repeats the record at partition 0, offset 1.*_n"):
+    with pytest.raises(TransformError, match="repeats the record at partition 0, offset 1.*_n"):
         total(doubled)
     assert total(numbered) == [{"a_sum": 4}]

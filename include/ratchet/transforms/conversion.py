@@ -1,4 +1,7 @@
-"""Converts one value that a UDF returned to its declared type. Spark would store null, wrap it or truncate it."""
+"""Converts one value that a UDF or an Arrow transform returned to its declared type, without loss.
+
+Spark's workers get this module and `arrow_conversion` by value, so they import nothing else of ratchet.
+"""
 
 from __future__ import annotations
 
@@ -23,22 +26,29 @@ MAX_FLOAT32 = 3.4028235e38
 _BUILTINS = frozenset({bool, int, float, str, bytes, Decimal, date, datetime, list, tuple, dict, Row})
 _NANOSECONDS = re.compile(r"[.,]\d{6}0*[1-9]")
 _MISMATCH = "Return a value of the declared type, or declare another."
+_ROUNDED = (
+    "A float of this size has lost digits, so compute with integers or decimals. In pandas, keep integers beside a "
+    "null with Int64, or with to_pandas(types_mapper=pd.ArrowDtype)."
+)
 _RANGE = "The value is out of range, so declare a wider type."
 
 
-class UdfError(Exception):
-    """A UDF cannot run without loss. The message quotes no value, because the pipeline may be private."""
+class ConversionError(Exception):
+    """A value would be altered. The message quotes no value, because the pipeline may be private."""
 
 
 class _Loss(ValueError):
     """The reason and the remedy, without the value."""
 
 
-def converter(declared: DataType, udf: str, *, nan_is_null: bool = False, whole: DataType | None = None) -> Convert:
-    """Return a function that gives a value the declared type, or raises UdfError. `whole` is the enclosing type."""
+def converter(declared: DataType, maker: str, *, nan_is_null: bool = False, whole: DataType | None = None) -> Convert:
+    """Return a function that gives a value the declared type, or raises ConversionError.
+
+    `maker` begins the message, and `whole` is the enclosing type.
+    """
 
     def part(kind: DataType, is_nullable: bool) -> Convert:
-        convert = converter(kind, udf, nan_is_null=nan_is_null, whole=whole or declared)
+        convert = converter(kind, maker, nan_is_null=nan_is_null, whole=whole or declared)
         return convert if is_nullable else _required(convert)
 
     convert = _for_type(declared, part)
@@ -58,7 +68,7 @@ def converter(declared: DataType, udf: str, *, nan_is_null: bool = False, whole:
         except (ValueError, ArithmeticError) as error:
             # Python's own messages quote the value.
             remedy = str(error) if isinstance(error, _Loss) else _MISMATCH
-        raise UdfError(f"the UDF {udf} returned a Python {kind.__name__}, but declares {wanted}. {remedy}")
+        raise ConversionError(f"{maker} returned a Python {kind.__name__}, but declares {wanted}. {remedy}")
 
     return checked
 
@@ -128,7 +138,7 @@ def _number(value: Any) -> Decimal:
     """Return the number as it is written, so that the float 0.1 has one decimal place."""
     if isinstance(value, float):
         if EXACT_FLOATS <= abs(value) < math.inf:
-            raise _Loss("A float of this size has lost digits, so compute with integers, decimals or pandas' Int64.")
+            raise _Loss(_ROUNDED)
         value = float.__repr__(value)
     if not isinstance(value, int | str | Decimal):
         raise _Loss(_MISMATCH)

@@ -1,0 +1,3 @@
+from tests.acceptance.backfill.lookups import spec
+
+PIPELINE = spec("costs")

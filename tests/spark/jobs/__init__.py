@@ -1,0 +1,1 @@
+"""Transforms whose results depend on which metadata their module names."""
