@@ -69,7 +69,7 @@ def without_metadata(text: str, relation: str, metadata: Collection[str]) -> str
         if star.text != "*" or not (before[-1] in ("(", ",") or before == [relation.lower(), "."]):
             continue
         if following.keyword != "EXCEPT":
-            text = f"{text[: star.end]} except ({', '.join(metadata)}){text[star.end :]}" if metadata else text
+            text = f"{text[: star.end]} except ({', '.join(metadata)}){text[star.end :]}"
             continue
         listed = takewhile(lambda each, depth=star.depth: each.depth > depth, tokens[index + 3 :])
         added, at = sorted({*metadata} - {str(each.name).lower() for each in listed}), tokens[index + 2].end

@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Generator, Iterable
 from contextlib import contextmanager
-from importlib import invalidate_caches
 from threading import RLock
 from types import ModuleType
 
@@ -30,7 +29,6 @@ def forget(packages: Collection[str]) -> dict[str, ModuleType]:
 def fresh_modules(packages: Collection[str]) -> Generator[dict[str, ModuleType]]:
     """Let the block import the packages again, and provide the loaded modules, which are restored afterwards."""
     loaded = forget(packages)
-    invalidate_caches()
     try:
         yield loaded
     finally:

@@ -14,18 +14,22 @@ from pyspark.sql import functions as F
 from ratchet.errors import TransformError
 from ratchet.sinks.lookup import sink_of
 from ratchet.spark.execution.environment import Environment
-from ratchet.spark.execution.hidden_columns import Carrier, reveal
 from ratchet.spark.failure import is_of_the_engine, said
 from ratchet.spark.plans.positions import check_positions
 from ratchet.spark.plans.refusals import Refusal
+from ratchet.spark.plans.tree import HIDDEN
 from ratchet.spark.query_plan import QueryPlan
 from ratchet.spec.functions import SUMS_BELONG_TO_SINKS
-from ratchet.spec.metadata import without_metadata
+from ratchet.spec.metadata import METADATA, without_metadata
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql
 from ratchet.spec.statement import Statement, statement_of
 from ratchet.transforms.result import missing_column
 
+_POSITION = f"{HIDDEN}_place"
+"""A struct that carries the hidden columns, since a statement may select columns with the same names."""
+_SOURCE = f"{HIDDEN}_partition"
+"""The column by which the checks of a plan recognize the records."""
 _ERROR_LOCATION = re.compile(
     r"== SQL \(line (\d+), position (\d+)\) ==|\(line (\d+), pos (\d+)\)|; line (\d+) pos (\d+)"
 )
@@ -41,9 +45,8 @@ def run_statements(environment: Environment, records: DataFrame) -> dict[str, Da
     """
     spec = environment.spec
     assert isinstance(spec.transform, Sql)
-    carrier = Carrier(environment.spark, spec.source, environment.named)
     return {
-        name: _apply_statement(environment, carrier, name, statement_of(text), records)
+        name: _apply_statement(environment, name, statement_of(text), records)
         for name, text in spec.transform.statements.items()
     }
 
@@ -79,20 +82,19 @@ def sql_errors(spec: Pipeline, name: str) -> Iterator[None]:
         raise failure from (None if spec.private else error)
 
 
-def _apply_statement(
-    environment: Environment, carrier: Carrier, name: str, statement: Statement, records: DataFrame
-) -> DataFrame:
+def _apply_statement(environment: Environment, name: str, statement: Statement, records: DataFrame) -> DataFrame:
     def expression(text: str) -> Column:
         return F.expr(without_metadata(environment.timed(text, statement.generated), statement.alias, metadata))
 
-    spec, metadata = environment.spec, sorted(environment.named - {"_deleted"})
+    spec, metadata = environment.spec, [*sorted(METADATA - {"_deleted"}), _SOURCE]
+    hidden = ["_partition", "_offset", "_n", "_record", *(["_deleted"] if spec.source.deletes else [])]
     with sql_errors(spec, name):
-        frame = carrier.given(records.alias(statement.alias))
+        frame = records.select("*", F.col("_partition").alias(_SOURCE)).alias(statement.alias)
         for generator in statement.generators:
             frame = frame.select("*", expression(generator))
         if statement.condition is not None:
             frame = frame.where(expression(statement.condition))
-        frame = frame.select(*map(expression, statement.items))
+        frame = frame.select(*map(expression, statement.items), F.struct(*hidden).alias(_POSITION))
         names = frame.schema.names
     actual_names = {each.lower(): each for each in names}
     counts = Counter(each.lower() for each in names)
@@ -108,9 +110,8 @@ def _apply_statement(
         if column.name.lower() not in actual_names:
             raise missing_column(spec, name, column, names)
     picked = [F.col(actual_names[each.lower()]).alias(each) for each in wanted if each.lower() in actual_names]
-    hidden = [each for each in carrier.names if each not in statement.made]
-    rows = reveal(frame.select(*picked, *sorted(statement.made)), hidden)
-    assert rows is not None
+    position = [F.col(_POSITION)[each].alias(each) for each in hidden if each not in statement.made]
+    rows = frame.select(*picked, *sorted(statement.made), *position)
     if statement.makes_rows and "_n" in environment.named:
         try:
             check_positions(QueryPlan.of([rows]).outputs(1)[0], environment.named)

@@ -81,10 +81,12 @@ class Importer:
         packages: list[Package] = pickle.loads(zlib.decompress(packed))
         self._packages = {package.name: package for package in packages}
         locations = {package.name: self._locate(package, preview) for package in packages}
+        if any(self._locations.get(name) != location for name, location in locations.items()):
+            # This reads every zip file on the path again, which takes longer than a small task.
+            importlib.invalidate_caches()
         if job != self._job:
             self._clock.close()
             forget({*self._locations, *locations, *job.packages})
-            importlib.invalidate_caches()
             if job.shift is not None:
                 self._clock.enter_context(shifted_clock(job.packages, job.shift))
             self._job = job
