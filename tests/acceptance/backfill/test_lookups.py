@@ -2,6 +2,7 @@
 
 import re
 from datetime import UTC, datetime
+from functools import partial
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -36,7 +37,8 @@ def test_changed_file_reaches_loads_and_a_backfill(deployed, holds):
     for pipeline in pipelines:
         loaded = stamps(pipeline)
         pipeline.start_backfill(pipeline.midnight(DAYS[0]), pipeline.midnight(DAYS[0]), reprocess="completed")
-        pipeline.watch_backfill(DAYS[:1], 5)
+        (backfill,) = until("the Backfill has a run", partial(pipeline.runs, "backfill"))
+        assert pipeline.ended(backfill, 300) == "success"
         assert pipeline.values() == [(0, 5), (1, 4)] and stamps(pipeline) == loaded and loaded[0] < loaded[1]
 
         pipeline.rest()

@@ -104,13 +104,14 @@ class Carrier:
         return self.without_position(method(self.with_position(frame), *arguments))
 
     def mapped(self, method: Method, frame: DataFrame, function: Any, schema: Any, *options: Any) -> DataFrame:
+        # Without the aliases, Spark 4.0 would search the function's result for the earlier hidden columns.
         if (rows := self.with_position(frame)) is frame:
-            return method(frame, function, schema, *options)
+            return method(frame, function, schema, *options).alias(HIDDEN)
         rows = rows.select("*", F.monotonically_increasing_id().alias(ROW, metadata={ADDED: True}))
         declared: Any = StructType.fromDDL(schema) if isinstance(schema, str) else schema
         added = [field for field in rows.schema if field.name not in (*frame.columns, *declared.names)]
         fields = [*declared, *(StructField(field.name, field.dataType, True, field.metadata) for field in added)]
-        return self.without_position(method(rows, function, StructType(fields), *options))
+        return self.without_position(method(rows, function, StructType(fields), *options).alias(HIDDEN))
 
     def compared(self, method: Method, *frames: DataFrame) -> DataFrame:
         """Compare records with their position, so that `orders.subtract(valid)` stays within each."""
