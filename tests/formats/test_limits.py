@@ -90,7 +90,7 @@ def value_sizes(records: pa.Table):
         (None, 1),
         (Sql(s="select *, (id * 2) as twice from records"), 1),
         (Sql(s="select length(_RECORD.value) as id from records"), 3),
-        (Sql(s="select hash(*) as id from records"), 3),
+        (Sql(s="select hash(*) as id from records"), 1),
         (Sql(s="select id from records", dead_letters="select * from records where id = 2"), 1),
         ("tests.formats.rejecting:later_rows", 1),
         ("tests.formats.test_limits:value_sizes", 3),

@@ -49,7 +49,7 @@ def test_drift_suggestion(name):
 def test_illegal_column_suggestion(name):
     with pytest.raises(SpecError) as caught:
         Json(f"{quoted(name)} int")
-    assert read("a int " + pasted(str(caught.value).partition("write: name type ")[2]), name) == [7]
+    assert read("a int " + pasted(str(caught.value).rpartition("write: name type ")[2]), name) == [7]
 
 
 @pytest.mark.parametrize("name", [*NAMES[:-1], *INVISIBLE])
