@@ -58,6 +58,7 @@ def test_report_sees_all_records_while_more_arrive(whole, dated, name):
             end, run = dated.end(), dag.trigger()
             if kills:
                 os.kill(dated.held(), signal.SIGKILL)
+                dated.release()
             assert dag.ended(run, 400) == "success"
             offsets = dag.xcom(run, "report")["offsets"]
             assert len(offsets) >= end and offsets == list(range(len(offsets)))
