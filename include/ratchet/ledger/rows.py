@@ -319,6 +319,7 @@ class DestinationRow(_Row):
     gap_step: int | None = None
     """Unused. The column remains for users' views."""
     restart: Restart | None = None
+    lags_until: datetime | None = None
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:
@@ -328,7 +329,7 @@ class DestinationRow(_Row):
 
     @property
     def is_attached(self) -> bool:
-        """Whether it gets what is decided, and nothing more is decided while it lacks a step."""
+        """Whether it gets what is decided, and holds up commits while it lacks a step, unless it may lag."""
         return self.detached_at is None
 
 

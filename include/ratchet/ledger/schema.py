@@ -636,6 +636,7 @@ destinations = Table(
     Column("cleanup_error", Text, comment="why obsolete staged data could not be removed"),
     Column("gap_step", BigInteger, comment="no longer updated; see ratchet.gaps"),
     Column("restart", JSONB(none_as_null=True), comment="the commit marker that an unfinished attach writes"),
+    Column("lags_until", DateTime(timezone=True), comment="until then, commits do not wait for its delivery"),
     CheckConstraint("num_nulls(detached_at, detached_by, detached_why) in (0, 3)", name="a_detachment_is_whole"),
     comment="places outside of this database that get the rows of a sink; a detached one gets nothing",
 )

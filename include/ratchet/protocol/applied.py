@@ -18,7 +18,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.work import ChunkSum
 from ratchet.protocol.votes import vote_from_json
 from ratchet.sinks.checksum import MODULUS
-from ratchet.sinks.port import Sink, Voted
+from ratchet.sinks.port import KEPT, Sink, Voted
 from ratchet.sinks.schema import renames
 from ratchet.sinks.schema.renames import Rename
 
@@ -132,7 +132,8 @@ def _part(txid: int, row: Row[*tuple[Any, ...]], renamed: Sequence[Rename]) -> V
     # A repair votes for every sink, but is applied only to some.
     votes = [vote_from_json(vote) for vote in row.votes or () if vote and applied]
     rows, checksum = sum(vote.rows for vote in votes), sum(vote.checksum for vote in votes)
-    sums = [vote.chunks for vote in votes if vote.rows]
+    rows += applied[KEPT]["rows"] if KEPT in applied else 0
+    sums = [vote.chunks for vote in votes if vote.rows or vote.carried]
     chunks = None if None in sums else ChunkSum.total(filter(None, sums))
     names = partial(renames.current_name, renames=renamed[int(applied.get("renames", 0)) :])
     return Voted(txid, rows, checksum % MODULUS, row.applied, names, row.revision, chunks=chunks)

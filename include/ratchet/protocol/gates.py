@@ -104,8 +104,8 @@ def _partial(
         before[name] = sum(carried.values())
         writers = tuple(writer for writer in rows.writers if writer not in carried)
         new[name] = sink, replace(rows, writers=writers, count=rows.count - before[name])
-        if not (sink.key_columns or sink.is_direct):
+        if sink.revises_in_place:
             kept = sink.rows_of(spec.name, row.txid).where(is_kept).subquery()
             with by_index(conn):
-                before[name] = conn.execute(select(func.count()).select_from(kept)).scalar_one()
+                before[name] += conn.execute(select(func.count()).select_from(kept)).scalar_one()
     return Prepared(row.pipeline, row.txid, row.records or 0, new, spec.private, before)

@@ -82,7 +82,7 @@ def deltas(conn: Connection, spec: Pipeline, state: PipelineState, row: Transact
         measurement = None
         if is_compared and sink.tables:
             old_rows, old_columns = (committed.rows, committed.all_columns) if committed else (0, ())
-            if replaced is not None and not sink.key_columns:
+            if replaced is not None and sink.revises_in_place:
                 old_rows = min(old_rows, len(replaced) * old_rows // max(1, row.records or 0))
             column = _recorded_dates(conn, spec, row, sink)
             measurement = Measurement.start(conn, sink, column, max(rows.count, old_rows), old_columns)

@@ -65,6 +65,11 @@ class ConnectorUpsert(Upsert, frozen=True):
     watched: tuple[str, ...] = ()
     """The columns in which a null may stand for an unchanged large value."""
 
+    @property
+    def revises_in_place(self) -> bool:
+        """The check of nulls compares all staged rows of a key."""
+        return not self.watched
+
     def _null_masks(self, rows: Any) -> list[Any]:
         nulls = [rows[name].is_null().to_numpy() for name in self.watched if rows[name].null_count]
         return [*nulls, rows[DELETED.name].to_numpy()] if nulls else []

@@ -44,7 +44,8 @@ class Changes:
     def __init__(self, conn: Connection, sink: Sink, of: Delta, number: int):
         """Call this before the sink's `fold` or `replace`. `number` is unique among the commit's sinks."""
         self.sink, self._conn, self._delta = sink, conn, of
-        self.transaction_rows = of.rows.count + (of.release.before.rows if of.release and of.release.before else 0)
+        before = of.committed if of.replaced is not None else of.release and of.release.before
+        self.transaction_rows = of.rows.count + (before.rows if before else 0)
         self._prefix = f"ratchet_{of.txid}_{number}"
         self.cursor: str | None = None
         """The name of an open cursor, which the caller must close unless it rolls back."""

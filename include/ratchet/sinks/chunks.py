@@ -41,6 +41,8 @@ class Decoded(NamedTuple):
     rows: pa.Table
     measures: Measures = None
     chunk: Chunk | None = None
+    is_released: bool = False
+    """Whether a release may have written it. Its rows can then have lost against those of another slice."""
 
 
 def split(
@@ -48,14 +50,14 @@ def split(
 ) -> tuple[pa.Table, Chunk | None]:
     """Return the rows for a keyed sink's delta, and a chunk of the others."""
     if isinstance(sink, Accumulate):
-        chunk = chunk or _encode(sink, rows, sink.measures if measures is None else measures)
+        chunk = chunk or encode(sink, rows, sink.measures if measures is None else measures)
         return combined(sink, rows, measures), chunk
     stored = sink.to_store(rows.append_column(ROW_NUMBER, pa.array(np.arange(len(rows)))))
     if len(stored) == len(rows):
         return stored.drop_columns(ROW_NUMBER), None
     has_lost = np.ones(len(rows), np.bool_)
     has_lost[stored[ROW_NUMBER].to_numpy()] = False
-    return stored.drop_columns(ROW_NUMBER), _encode(sink, rows.filter(has_lost), None)
+    return stored.drop_columns(ROW_NUMBER), encode(sink, rows.filter(has_lost), None)
 
 
 def combined(sink: Sink, rows: pa.Table, measures: Measures) -> pa.Table:
@@ -70,7 +72,7 @@ def read(
     conn: Connection, pipeline: str, sink: Sink, committed: Voted, ranges: Sequence[OffsetRange] | None = None
 ) -> Iterator[Decoded]:
     """Yield a transaction's chunks with the sink's current columns. Raises NotRevisable if one is damaged."""
-    schema = written_schema(_columns(sink))
+    schema, is_released = written_schema(_columns(sink)), bool(committed.parts)
     for part in committed.parts or (committed,):
         for chunk in row_chunks.read(conn, pipeline, committed.txid, sink.name, part.revision, ranges):
             if chunk is None:
@@ -81,7 +83,7 @@ def read(
             columns = [stored.get(each.name, pa.nulls(len(rows))).cast(each.type) for each in schema]
             measures = chunk.measures and [*map(part.names, chunk.measures)]
             is_current = (rows.column_names, measures) == (schema.names, chunk.measures) and all(starmap(eq, names))
-            yield Decoded(pa.table(columns, schema=schema), measures, chunk if is_current else None)
+            yield Decoded(pa.table(columns, schema=schema), measures, chunk if is_current else None, is_released)
 
 
 def _columns(sink: Sink) -> tuple[Column, ...]:
@@ -98,7 +100,7 @@ def _stored_names(
             yield aggregate[0].name, measure.rpartition("_")[0]
 
 
-def _encode(sink: Sink, rows: pa.Table, measures: Measures) -> Chunk:
+def encode(sink: Sink, rows: pa.Table, measures: Measures) -> Chunk:
     rows, buffer = rows.select([column.name for column in _columns(sink)]), pa.BufferOutputStream()
     numbers = [f.name for f in rows.schema if pa.types.is_integer(f.type) or pa.types.is_timestamp(f.type)]
     pq.write_table(

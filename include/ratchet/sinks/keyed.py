@@ -37,7 +37,7 @@ from ratchet.sinks.encoding import fingerprints
 from ratchet.sinks.key_search import KeySearch, addressed, in_deltas, is_among, without_index
 from ratchet.sinks.keys import count_rows, has_null, key_hash, same_keys, temporary, txid_of_key
 from ratchet.sinks.planning import disabled_plans, in_index_order, make_room
-from ratchet.sinks.port import Applied, Check, Delta, Sink, Stretch, Taken, Touched, Voted
+from ratchet.sinks.port import KEPT, Applied, Check, Delta, Sink, Stretch, Taken, Touched, Voted
 from ratchet.sinks.revisions import changed_keys, exchanged
 from ratchet.sinks.row_counts import WRITTEN
 from ratchet.sinks.schema.names import index_name
@@ -46,6 +46,7 @@ from ratchet.sinks.types import DELETED, TXID, as_hashed, sql_column, sql_name
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import DeclaredDestination, To, listed, misfit_of_keys
 
+Conditions = Callable[[FromClause], Iterable[sa.ColumnElement[bool]]]
 _TOLD_EVERY = 10_000
 _AT_ONCE = 500
 """The deltas of so many transactions are looked at by one query."""
@@ -289,10 +290,12 @@ class Keyed(Sink, frozen=True):
         touched = temporary(conn, self._named("touched"), [self.target.c[k] for k in self.key_names])
         into, columns = self.delta, [c.name for c in self.stored]
         versions = [delta.select_rows(of.rows, self, *self.key_names), *self._also_touched(of)]
+        is_checked = False
         if of.replaced is not None and of.committed is not None and self.has_positions:
             self._check_before(conn, of, of.committed)
+            is_checked = True
         if of.release is None:
-            older = select(*into.c[*self.key_names]).where(into.c._txid == of.txid)
+            older = select(*into.c[*self.key_names]).where(*self._is_replaced(of))
             if of.awaited_as is not None:
                 exchanged.note(conn, of.pipeline, self.table, (of.txid, of.awaited_as), older)
             versions.append(older)
@@ -305,23 +308,33 @@ class Keyed(Sink, frozen=True):
         count_rows(conn, touched)
         fingerprint = self._start_fingerprint(conn, of)
         previous = None
-        if of.has_totals and not (of.committed and self._delta_faults(conn, of.pipeline, of.committed)):
+        if of.has_totals and (is_checked or not (of.committed and self._delta_faults(conn, of.pipeline, of.committed))):
             previous = self._folded(conn, of, "previous", search, touched, head)
         if of.release is None:
-            conn.execute(delete(into).where(into.c._txid == of.txid))
+            conn.execute(delete(into).where(*self._is_replaced(of)))
+        by_writer = select(into.c._writer, func.count()).where(into.c._txid == of.txid).group_by(into.c._writer)
+        kept = dict(map(tuple, conn.execute(by_writer))) if self._is_in_place(of) else {}
         copying = insert(into).from_select(columns, delta.select_rows(of.rows, self, *columns))
         delta.check_count(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
         self._check_delta(conn, of)
         folded = self._folded(conn, of, "folded", search, touched, head)
         if of.measurement:
             of.measurement.predict(conn, touched, folded, self.living(folded))
-        return Touched(touched, folded, head, search, previous, fingerprint())
+        return Touched(touched, folded, head, search, previous, fingerprint(), kept)
+
+    def _is_in_place(self, of: Delta) -> bool:
+        return of.replaced is not None and self.revises_in_place
+
+    def _is_replaced(self, of: Delta) -> list[sa.ColumnElement[bool]]:
+        """Return the conditions for the rows of the delta table that a replay or an erasure removes."""
+        selected = [delta.is_among(of.replaced)] if of.replaced is not None and self.revises_in_place else []
+        return [self.delta.c._txid == of.txid, *selected]
 
     def _start_fingerprint(self, conn: Connection, of: Delta) -> Callable[[], int | None]:
         """Hash a large replay's staged rows on a second connection. The returned function waits for the result."""
         from ratchet.ledger.database.background import BackgroundRead
 
-        is_large = of.release is None and of.rows.count >= bulk_merge.MIN_ROWS
+        is_large = of.release is None and not self._is_in_place(of) and of.rows.count >= bulk_merge.MIN_ROWS
         if not is_large or not bulk_merge.is_supported(conn, self.delta, delta.table(of.rows.relation, self)):
             return lambda: None
         staged = delta.select_rows(of.rows, self, *self._names, TXID.name).subquery("staged")
@@ -387,7 +400,9 @@ class Keyed(Sink, frozen=True):
             left.folded.drop(conn)
             if of.measurement:
                 of.measurement.predict(conn, wanted, folded, self.living(folded))
-        logged: dict[str, int] = {}
+        logged: Applied = {}
+        if rows := sum(left.kept.values()):
+            logged = {"rows": of.rows.count + rows, KEPT: {"rows": rows, "writers": sorted(left.kept)}}
         before = None if of.awaited_as is None else changed_keys.RowSnapshot(conn, self.target, wanted)
         with of.measurement.observing(conn, wanted) if of.measurement else nullcontext():
             self._put(conn, wanted, folded)
@@ -401,12 +416,16 @@ class Keyed(Sink, frozen=True):
         return conn.execute(select(self._fingerprint_of(sa.literal(txid, sa.BigInteger), columns))).scalar_one()
 
     def _fingerprint_of(
-        self, txid: sa.ColumnElement[int], columns: Sequence[Column], version: int = fingerprints.VERSION
+        self,
+        txid: sa.ColumnElement[int],
+        columns: Sequence[Column],
+        version: int = fingerprints.VERSION,
+        which: Conditions = lambda _: (),
     ) -> sa.ScalarSelect:
         # Also those that the spec has no more: migrate drops none.
         known = {c.name: c for c in (*columns, *self.stored)}
         deltas = sa.table(self.delta.name, *map(sql_name, known.values()), schema=self.delta.schema)
-        mine = select(deltas).where(deltas.c._txid == txid).correlate_except(deltas).subquery("mine")
+        mine = select(deltas).where(deltas.c._txid == txid, *which(deltas)).correlate_except(deltas).subquery("mine")
         return self._hash_sum(mine, columns, version)
 
     def _hash_sum(
@@ -562,10 +581,13 @@ class Keyed(Sink, frozen=True):
     def _hashed_with(self, of: Voted) -> tuple[tuple[Column, ...], int]:
         return self._written_with(of), fingerprints.version_of(of)
 
-    def current_fingerprint(self, conn: Connection, committed: Voted) -> int:
-        """Compute a delta's fingerprint with the columns and hash version of its commit."""
+    def current_fingerprint(self, conn: Connection, committed: Voted, which: Conditions = lambda _: ()) -> int:
+        """Compute a delta's fingerprint with the columns and hash version of its commit.
+
+        It is a sum over keys, so `which` can select the share of some.
+        """
         txid = sa.literal(committed.txid, sa.BigInteger)
-        return int(conn.execute(select(self._fingerprint_of(txid, *self._hashed_with(committed)))).scalar_one())
+        return int(conn.execute(select(self._fingerprint_of(txid, *self._hashed_with(committed), which))).scalar_one())
 
     def _check_deltas(self, conn: Connection, pipeline: str, held: Sequence[Voted], faults: Faults) -> None:
         """Hold the deltas of transactions that have written the same columns against what was committed."""

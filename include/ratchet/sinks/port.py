@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -30,6 +30,8 @@ Applied = dict[str, object]
 
 And `renames`, how often columns had been renamed before, where any were.
 """
+KEPT = "kept"
+"""The entry of a keyed sink's result with the `rows` and `writers` that a partial revision has left in place."""
 
 
 @dataclass(frozen=True)
@@ -161,6 +163,8 @@ class Touched:
     """If the sink has totals and the replaced delta was intact, what the keys folded to before the revision."""
     fingerprint: int | None = None
     """The new delta's fingerprint, if a second connection has computed it."""
+    kept: Mapping[int, int] = field(default_factory=dict[int, int])
+    """The number of rows that a partial revision has left in place, by writer."""
 
 
 @dataclass(frozen=True)
@@ -285,6 +289,11 @@ class Sink(DeclaredSink, ABC, frozen=True):
     def hides_replays(self) -> bool:
         """Whether a replay can write its rows to the delta table before it commits; see `hidden`."""
         return False
+
+    @property
+    def revises_in_place(self) -> bool:
+        """Whether a partial revision leaves the other records' rows in the delta table. If not, it stages them too."""
+        return self.has_positions and not self.is_direct
 
     @property
     def stages(self) -> bool:

@@ -294,7 +294,7 @@ class Upsert(Keyed, frozen=True):
         names = [*self.key_names, *(column.name for column in (*POSITION, DELETED))]
         versions = [delta.select_rows(of.rows, self, *names).add_columns(sa.true().label("_is_new"))]
         if of.release is None:
-            versions.append(select(*self.delta.c[*names], sa.false()).where(self.delta.c._txid == of.txid))
+            versions.append(select(*self.delta.c[*names], sa.false()).where(*self._is_replaced(of)))
         rows = sa.union_all(*versions).subquery("versions")
         is_new = func.bool_or(rows.c._is_new, type_=sa.Boolean)
         changed = select(*rows.c[*self.key_names], rows.c._partition, is_new.label("_is_new"))

@@ -182,6 +182,14 @@ class Writer:
         going.waiting.append(decoded.rows)
         self._flush(sink, decoded.measures, decoded.chunk)
 
+    def keep_chunk(self, sink: Sink, decoded: chunk_codec.Decoded) -> None:
+        """Store rows that still lose against others in the delta table as a chunk, without writing any there."""
+        going, chunk = self._going[sink.name], decoded.chunk or chunk_codec.encode(sink, decoded.rows, None)
+        with self._told(), self._refusals(sink.name):
+            self._connect()
+            going.done = going.done if going.done.writer else Written(self._register(sink))
+            self._store_chunk(sink, going.done.writer, chunk)
+
     def copy_stored(self, sink: Sink, rows: Select) -> None:
         """Copy committed rows of the delta table, within PostgreSQL. The commit checks them by their fingerprint."""
         going, into = self._going[sink.name], delta.table(self._into.relations[sink.name], sink)
@@ -264,12 +272,15 @@ class Writer:
                 batches = combined.to_batches(max_chunksize=SENT_ROWS)
                 self._copy(sink, (self._with_added(sink, batch, done.writer) for batch in batches), combined.num_rows)
             if chunk:
-                assert self._conn is not None, "rows are on their way"
-                where = self._into.token, self._into.ranges, sink.name, done.writer, len(going.chunks)
-                going.chunks.append(row_chunks.store(self._conn, *where, chunk))
+                self._store_chunk(sink, done.writer, chunk)
             checksum = sum(batch_checksum(sink.written, batch) for batch in batches)
             totals = done.rows + combined.num_rows, (done.checksum + checksum) % MODULUS
             going.done = Written(done.writer, *totals, duplicates=done.duplicates + dropped)
+
+    def _store_chunk(self, sink: Sink, writer: int, chunk: row_chunks.Chunk) -> None:
+        assert self._conn is not None, "the caller has connected"
+        stored, into = self._going[sink.name].chunks, self._into
+        stored.append(row_chunks.store(self._conn, into.token, into.ranges, sink.name, writer, len(stored), chunk))
 
     def _stage(self, sink: Sink, writer: int, rows: pa.Table) -> None:
         """Add rows to a direct sink's files. The writer is registered only once they are complete."""

@@ -66,6 +66,7 @@ FROZEN = {
     "0034_txn_time_columns.py": "45e2402b847f4d7539ea062748fa5925dff7523a010fa3f6e5ac350535eff002",
     "0035_field_counts.py": "af8315dd610af32d534f77a06d44ae7951007c8ac769e15ef244c05331b10c35",
     "0036_announcements.py": "9e4a45f9a1903e399a0caaa186241eab8806f2d21bc5bf4a2bbadfe02a917a73",
+    "0037_lagging_copies.py": "c3873c72406a36b4391e55392397cc576295eb85a63bc14983f9100577650882",
 }
 EXTRA_REVISION = f"""
 from alembic import op

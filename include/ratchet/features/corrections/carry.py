@@ -1,7 +1,8 @@
 """Completes a partial revision's slice with the rows of the records that it does not replace.
 
-Keyed and direct sinks get these rows again, from a writer of the attempt, so that their commits replace the whole
-transaction as usual. An Append and the dead letters keep theirs in place.
+An Accumulate and a direct sink get these rows again, from a writer of the attempt, so that their commits replace the
+whole transaction. Other sinks keep theirs in place. A First or an Upsert gets only its row chunks again, and those of
+their rows that may take the place of a replaced one.
 """
 
 # PyArrow has no type annotations.
@@ -70,7 +71,7 @@ def carry(ledger: Ledger, spec: Pipeline, work: SliceWork, vote: Vote, opens: Op
     if not sinks:
         return vote
     txid, replaced = work.token.txid, vote.selected | work.selection.erased
-    into = Into.of(spec, ledger.url, work, direct.stagings(ledger, spec, opens))
+    into = replace(Into.of(spec, ledger.url, work, direct.stagings(ledger, spec, opens)), keeps_chunks=True)
     with ledger.snapshot() as conn, Writer(into, _TAG, sinks, lingers=True) as writer:
         for _, sink, cause in partial.obstacles(conn, spec, [txid]):
             raise _given_up(spec, work, sink, f"transaction {txid}: {sink.name} {cause}")
@@ -94,6 +95,10 @@ def _write(conn: Connection, spec: Pipeline, writer: Writer, rows: Carried, open
     if rows.sink.is_direct:
         for batch in _read_back(conn, spec, rows, opens):
             writer.write(rows.sink, batch, normalized=True)
+        return
+    if rows.sink.revises_in_place:
+        for decoded, may_win in rows.contenders(conn):
+            (writer.write_chunk if may_win else writer.keep_chunk)(rows.sink, decoded)
         return
     if (query := rows.in_delta()) is not None:
         writer.copy_stored(rows.sink, query)
@@ -129,7 +134,7 @@ def _own_batches(batches: Iterator[pa.RecordBatch], txid: int, spec: Pipeline, w
 
 
 def _joined(new: SinkVote, carried: Written) -> SinkVote:
-    if not carried.rows:
+    if not (carried.rows or any(carried.chunks or ())):
         return new
     # A job without rows has no writer, and so says nothing about chunks.
     chunks = new.chunks if new.rows else ChunkSum()

@@ -27,7 +27,7 @@ from ratchet.protocol.applied import voted_of
 from ratchet.protocol.halt_report import command_for
 from ratchet.protocol.votes import SinkVote, Voted, read_votes, rows_of, vote_from_json
 from ratchet.sinks import catalog, delta, erasures, retention
-from ratchet.sinks.port import Rows, Sink
+from ratchet.sinks.port import KEPT, Rows, Sink
 from ratchet.sinks.schema.widening import with_stored_types
 from ratchet.sinks.totals import key_log
 from ratchet.spec.columns import Column
@@ -278,6 +278,8 @@ def _keyed_commits(conn: Connection, pipeline: str, sink: Sink, after: int, last
     commits: list[_KeyedCommit] = []
     for row in conn.execute(query.where(*conditions).order_by(n.step)):
         written = [vote_from_json(vote) for vote in row.votes or () if vote]
+        if kept := (row.applied or {}).get(KEPT):
+            written.append(SinkVote(tuple(kept["writers"]), kept["rows"], 0))
         if sink.derived_from and row.applied:
             written = [SinkVote((key_log.writer_of((row.txid, row.revision)),), row.applied.get(key_log.COUNT, 0), 0)]
         adds_keys = row.releases is not None or bool(sink.derived_from)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import sqlalchemy as sa
-from sqlalchemy import ColumnElement, Connection, Table, Text, cast, func, select
+from sqlalchemy import ColumnElement, Connection, FromClause, Table, Text, cast, func, select
 
 from ratchet.errors import IllegalMove, SettingsError
 from ratchet.features.corrections.eligibility import Eligibility
@@ -23,10 +24,12 @@ from ratchet.protocol.applied import last_committed, voted_of
 from ratchet.sinks import catalog, erasures
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.keyed import Keyed
+from ratchet.sinks.keys import temporary
 from ratchet.sinks.lookup import totals_of
 from ratchet.sinks.revisions import exchanged
 from ratchet.sinks.revisions.subtotals import LEVEL_STEP
-from ratchet.sinks.totals.update import recompute
+from ratchet.sinks.totals.sink import Query, Totals
+from ratchet.sinks.totals.update import recompute, subtract
 from ratchet.sinks.types import ALL, DELETED
 from ratchet.sinks.upsert import Upsert
 from ratchet.spec.pipeline import Pipeline
@@ -78,13 +81,17 @@ class KeyErasure:
         kept = replayable.intersection(offline.kept_among(conn, self.spec.name, txids) if txids else ())
         self._check_records_erased({txid for txid in kept if not only_deletes[txid]})
         txids = [txid for txid in txids if txid not in kept]
+        totals = [each for each in totals_of(self.spec) if each.derived_from == self.sink.name]
+        counted = self._save_if_intact() if totals else None
         sums = self._delete_deltas(txids)
         shown = (cast(table.c[each.name], Text).label(each.name) for each in self.sink.declared)
         deleted = conn.execute(table.delete().where(*self._is_key(table)).returning(*shown)).mappings().first()
         names = [each.name for each in self.sink.declared]
         row = {name: str(WITHHELD) if self.spec.private else deleted[name] for name in names if deleted}
         if sums or row:
-            self._update_dependents(reason, who)
+            self._update_dependents(totals, counted, reason, who)
+        if counted is not None:
+            counted.drop(conn)
         markers = [txid for txid, _ in conn.execute(versions)]
         copies = (self._describe_markers(markers),) if markers else ()
         return ErasedKey(sums, row, tuple(sorted(replayable & sums.keys())), copies)
@@ -97,7 +104,7 @@ class KeyErasure:
         column, text = self.sink.target.c[name], self.key[name]
         return sa.null() if text == NULL and column.nullable else cast(sa.literal(text), column.type)
 
-    def _is_key(self, table: Table) -> list[ColumnElement[bool]]:
+    def _is_key(self, table: FromClause) -> list[ColumnElement[bool]]:
         return [table.c[name] == self._value(name) for name in self.key]
 
     def _check_records_erased(self, txids: set[int]) -> None:
@@ -118,14 +125,15 @@ class KeyErasure:
         # Merged deltas have no fingerprints.
         merged = self.state.compacted_in([sink.table])
         commits = [each for txid in txids if txid > merged and (each := voted_of(conn, self.spec.name, sink, txid))]
-        before = {each.txid: sink.current_fingerprint(conn, each) for each in commits}
+        share = partial(sink.current_fingerprint, conn, which=self._is_key)
+        before = {each.txid: share(each) for each in commits}
         of_key = deltas.delete().where(*self._is_key(deltas))
         is_erased = ~deltas.c._deleted if self._order else sa.true()
         counts = Counter(conn.scalars(of_key.where(among(deltas.c._txid, txids), is_erased).returning(deltas.c._txid)))
         counts.update(self._blank_markers(txids))
         # These are the cached subtotals.
         conn.execute(of_key.where(deltas.c._txid >= LEVEL_STEP))
-        changes = {each.txid: before[each.txid] - sink.current_fingerprint(conn, each) for each in commits}
+        changes = {each.txid: before[each.txid] - share(each) for each in commits}
         return {txid: (rows, changes.get(txid, 0) % MODULUS) for txid, rows in counts.items()}
 
     def _blank_markers(self, txids: list[int]) -> list[int]:
@@ -139,21 +147,40 @@ class KeyErasure:
         )
         return list(sink.blank(self.conn, *self._is_key(sink.delta), among(sink.delta.c._txid, txids), has_values))
 
-    def _update_dependents(self, reason: str, who: str) -> None:
+    def _save_if_intact(self) -> Table | None:
+        """Copy the key's row as the totals have counted it. Return None if it was modified outside ratchet."""
+        conn, sink = self.conn, self.sink
+        stored = select(sink.target).where(*self._is_key(sink.target))
+        versions = select(sink.delta).where(*self._is_key(sink.delta), sink.delta.c._txid <= self.state.head)
+        expected = sink.living(sink.reduced(versions.subquery(), [each.name for each in sink.written]).subquery())
+        if conn.execute(sa.union_all(stored.except_(expected), expected.except_(stored))).first():
+            return None
+        row = temporary(conn, "_ratchet_erased_row", stored.selected_columns)
+        conn.execute(row.insert().from_select(row.c.keys(), stored))
+        return row
+
+    def _update_dependents(self, totals: Sequence[Totals], counted: Table | None, reason: str, who: str) -> None:
         conn, name, last = self.conn, self.spec.name, last_committed(self.conn, self.state)
-        totals = [each for each in totals_of(self.spec) if each.derived_from == self.sink.name]
         key = select(*(self._value(column).label(column) for column in self.sink.key_names))
-        changed = {self.sink: key, **{each: select(*each.corrections().c[*each.key_names]) for each in totals}}
         awaited = exchanged.sinks_with_destinations(conn, name)
         erasures.forget_key(conn, name, self.sink.table, key)
-        if delivered := [sink for sink in changed if sink.name in awaited]:
-            step = steps.record_erasure(conn, name, last, [sink.name for sink in delivered])
-            for sink in delivered:
-                exchanged.note(conn, name, sink.table, (step.txid, step.revision), changed[sink])
-            destination_gaps.extend_backlogs(conn, step, step.erased_from or ())
+        step = None
+        if delivered := [sink.name for sink in (self.sink, *totals) if sink.name in awaited]:
+            step = steps.record_erasure(conn, name, last, delivered)
+            destination_gaps.extend_backlogs(conn, step, delivered)
             record_erasures.record_delivery(conn, name, step.step, who, reason)
+
+        def log(sink: Keyed, keys: Query) -> None:
+            if step and sink.name in delivered:
+                exchanged.note(conn, name, sink.table, (step.txid, step.revision), keys)
+
+        log(self.sink, key)
         for each in totals:
-            recompute(conn, each, last, log=False)
+            if counted is None or each.lacks_its_row(conn):
+                log(each, select(*each.corrections().c[*each.key_names]))
+                recompute(conn, each, last, log=False)
+            else:
+                subtract(conn, each, counted, last, partial(log, each))
 
     def _describe_markers(self, txids: list[int]) -> RemainingCopy:
         command = command_for("erase", self.spec.name, kept_records_name(self.spec), "_key=KEY")

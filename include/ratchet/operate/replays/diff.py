@@ -313,8 +313,8 @@ def _add_carried(conn: Connection, table: Table, rows: Carried) -> None:
     if (query := rows.in_delta()) is not None:
         query = query.add_columns(literal(txid).label("_txid"))
         conn.execute(insert(table).from_select(query.selected_columns.keys(), query))
-    for batch, measures, _ in rows.in_chunks(conn):
-        stored = chunks.combined(rows.sink, batch, measures)
+    for decoded in rows.in_chunks(conn):
+        stored = chunks.combined(rows.sink, decoded.rows, decoded.measures)
         comparison.copy(conn, table, rows.sink, txid, comparison.as_copy_data(rows.sink, stored))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import date
 
 import sqlalchemy as sa
@@ -129,10 +130,8 @@ class TotalsUpdate:
         return size <= searches * self._delta.rows.count * _BYTES_PER_SEARCH
 
     def _save(self, name: str, query: Query) -> Table:
-        table = temporary(self._conn, f"_ratchet_totals_{self._number}_{name}", query.selected_columns)
-        self._conn.execute(sa.insert(table).from_select(table.c.keys(), query))
-        self._temporary.append(table)
-        return table
+        self._temporary.append(_saved(self._conn, f"_ratchet_totals_{self._number}_{name}", query))
+        return self._temporary[-1]
 
 
 def rows_if_damaged(conn: Connection, parent: Keyed, revised: Touched, head: int) -> FromClause | None:
@@ -142,6 +141,32 @@ def rows_if_damaged(conn: Connection, parent: Keyed, revised: Touched, head: int
     The rows come from the deltas, which keeps out the damage that other replays have yet to repair.
     """
     return parent.state_at(head).subquery("_intact") if parent.is_damaged(conn, revised, head) else None
+
+
+def subtract(
+    conn: Connection, totals: Totals, rows: FromClause, txid: int, on_change: Callable[[Query], object]
+) -> None:
+    """Remove rows that the parent has lost from its totals, outside a commit. `on_change` gets the changed keys."""
+    saved: list[Table] = []
+
+    def save(name: str, query: Query) -> Table:
+        saved.append(_saved(conn, f"_ratchet_totals_{name}", query))
+        return saved[-1]
+
+    new = Difference.of(totals, rows, negate=True).new_groups(conn, save)
+    groups = save("groups", new.after)
+    if totals.value_counts and new.recounted is not None:
+        totals.value_counts.write(conn, new.recounted)
+    on_change(select(*groups.c[*totals.key_names]))
+    _store(conn, totals, groups, new.search, txid, None)
+    for table in saved:
+        table.drop(conn)
+
+
+def _saved(conn: Connection, name: str, query: Query) -> Table:
+    table = temporary(conn, name, query.selected_columns)
+    conn.execute(sa.insert(table).from_select(table.c.keys(), query))
+    return table
 
 
 def recompute(conn: Connection, totals: Totals, last_txid: int, *, log: bool) -> int:
