@@ -13,12 +13,13 @@ from ratchet.airflow.attend import Job, attend
 from ratchet.airflow.connections import SparkTarget
 from ratchet.airflow.local_job import LocalJob
 from ratchet.airflow.reporting.progress import log_progress
-from ratchet.errors import RatchetError
+from ratchet.errors import Fenced, RatchetError, Refused
 from ratchet.features.attempts import take_try
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Claim, SliceWork, counted
 from ratchet.logs import about, get_logger
 from ratchet.protocol.votes import NothingToDo
+from ratchet.runs.lost_stages import was_lost
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline
 
@@ -81,7 +82,12 @@ class Attempts:
             get_logger().info(work.message)
             return
         with about(work.token), log_progress(f"processing {work.token}"):
-            self._attend(self._job(work, computed, servers), claim)
+            try:
+                self._attend(self._job(work, computed, servers), claim)
+            except (Fenced, Refused):
+                if not was_lost(self._ledger, claim):
+                    raise
+                get_logger().warning(f"{claim}: PostgreSQL has lost its staged rows, so this run processes it again.")
 
     def _job(self, work: SliceWork, computed: Computed | None, servers: Servers) -> Job:
         log, spec, ledger, target = get_logger(), self._spec, self._ledger, self._target

@@ -12,11 +12,13 @@ from ratchet.airflow.job_operator import JobOperator
 from ratchet.airflow.reporting.outlets import alias_of, announce
 from ratchet.airflow.reporting.progress import log_progress
 from ratchet.airflow.run import promise_of, run_of, working_on
-from ratchet.errors import Fenced
+from ratchet.errors import Fenced, Refused
 from ratchet.logs import about, get_logger
 
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
+    from ratchet.ledger.requests import Request
+    from ratchet.ledger.work import Claim
     from ratchet.protocol.hooks import Committed
     from ratchet.spec.pipeline import Pipeline
 
@@ -50,16 +52,13 @@ class CommitOperator(JobOperator):
         from ratchet.ledger import requests
         from ratchet.ledger.connection import Ledger
         from ratchet.protocol import deployments
-        from ratchet.runs.target import Promise, store_if_voided
 
         with working_on(self.pipeline) as spec:
             with Ledger(connections.ledger_url(spec.ledger)) as ledger:
                 request = request_of(context, ledger, spec)
                 if not (request and request.serial):
-                    outcome = self._commit(context, ledger, spec, held=held)
-                    if not (request or outcome.txids or promise_of(context) is Promise.NONE):
-                        request = store_if_voided(ledger, spec, run_of(context))
-                if request and request.kind == "target" and not request.failure:
+                    request = self._finish_claim(context, ledger, spec, request, held=held)
+                if request and (request.kind == "target" or request.attempt >= _AFTER_PROCESS) and not request.failure:
                     with ledger.begin() as conn:
                         request = requests.change(conn, request, serial=True)
                     with deployments.watching(spec):
@@ -73,18 +72,41 @@ class CommitOperator(JobOperator):
                 hold_until_reported(self, ledger.url, spec.name)
             return has_events
 
-    def _commit(self, context: Any, ledger: Ledger, spec: Pipeline, *, held: bool) -> Committed:
+    def _finish_claim(
+        self, context: Any, ledger: Ledger, spec: Pipeline, request: Request | None, *, held: bool
+    ) -> Request | None:
+        """Commit what the mapped tasks have processed, and return the request for any remaining work."""
+        from ratchet.protocol import claims
+        from ratchet.runs import lost_stages
+        from ratchet.runs.target import Promise, store_if_voided
+
+        run = run_of(context)
+        claim = claims.claim_of(ledger, run)
+        try:
+            outcome = self._commit(context, ledger, spec, claim, request, held=held)
+        except Refused:
+            if not lost_stages.was_lost(ledger, claim):
+                raise
+            return lost_stages.request_restart(ledger, spec, run, claim, _AFTER_PROCESS)
+        if request or outcome.txids or promise_of(context) is Promise.NONE:
+            return request
+        return store_if_voided(ledger, spec, run)
+
+    def _commit(
+        self, context: Any, ledger: Ledger, spec: Pipeline, claim: Claim, request: Request | None, *, held: bool
+    ) -> Committed:
         from ratchet.airflow.trigger import TurnTrigger
         from ratchet.features.commits import commit
         from ratchet.ledger.transactions import read_transaction
-        from ratchet.protocol import claims
         from ratchet.protocol.hooks import Committed
+        from ratchet.runs.target import Promise
         from ratchet.status.figures import figures_of
 
-        claim = claims.claim_of(ledger, run_of(context))
+        is_arrival = spec.runs is not None and not (request or claim.revision) and promise_of(context) is Promise.NONE
         with about(claim), log_progress(f"committing and delivering {claim}"):
             started = monotonic()
-            outcome = commit(ledger, spec, claim, connections.opener(spec), partial(offsets_of, spec, None))
+            opens, logs = connections.opener(spec), partial(offsets_of, spec, None)
+            outcome = commit(ledger, spec, claim, opens, logs, may_lag=is_arrival)
             get_logger().info(outcome.message)
             if isinstance(outcome, Committed):
                 with ledger.begin() as conn:

@@ -42,13 +42,20 @@ def commit_hooks(spec: Pipeline, delivery: CommitHook, *, is_revision: bool) -> 
 
 
 def commit(
-    ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open = no_connections, logs: Logs | None = None
+    ledger: Ledger,
+    spec: Pipeline,
+    claim: Claim,
+    opens: Open = no_connections,
+    logs: Logs | None = None,
+    *,
+    may_lag: bool = False,
 ) -> Committed | kernel.Waits:
     """Commit a load or a revision, and deliver it to the destinations that `opens` opens.
 
     Unusable files of a direct sink abort the transaction, unless `logs` shows that Kafka has lost their records.
+    With `may_lag`, the lake copies of keyed sinks can be left behind.
     """
-    delivery = Delivery(spec, ledger, claim, opens, logs)
+    delivery = Delivery(spec, ledger, claim, opens, logs, may_lag=may_lag)
     return kernel.commit(
         ledger,
         spec,

@@ -38,6 +38,10 @@ class Announcement:
     revision: int | None
     dates: Mapping[str, Sequence[str] | None]
 
+    @property
+    def commit(self) -> tuple[int, int]:
+        return self.txid or 0, self.revision or 0
+
 
 def add(
     conn: Connection, pipeline: str, dates: Mapping[str, Dates], txid: int | None = None, revision: int | None = None
@@ -45,7 +49,12 @@ def add(
     """Record a change. Call this after numbering it for delivery."""
     stored = {sink: None if days is None else sorted(map(date.isoformat, days)) for sink, days in dates.items()}
     step = select(pipelines.c.step).where(pipelines.c.pipeline == pipeline).scalar_subquery()
-    conn.execute(insert(announcements).values(pipeline=pipeline, txid=txid, revision=revision, step=step, dates=stored))
+    # A sink whose copy may lag has a row of its own, so that it does not hold up the others.
+    d = destinations.c
+    lagging = conn.scalars(select(d.sink).where(d.pipeline == pipeline, d.lags_until.is_not(None)).distinct())
+    separate = [{sink: stored.pop(sink)} for sink in lagging if sink in stored]
+    statement = insert(announcements).values(pipeline=pipeline, txid=txid, revision=revision, step=step)
+    conn.execute(statement, [{"dates": each} for each in (*separate, stored) if each or not separate])
 
 
 def take(conn: Connection, pipeline: str, sender: str) -> list[Announcement]:
@@ -97,7 +106,8 @@ def dates_by_sink(changes: Iterable[Announcement]) -> dict[str, list[str] | None
 
 def _is_due() -> ColumnElement[bool]:
     d = destinations.c
-    return ~_C.confirmed & ~exists().where(d.pipeline == _C.pipeline, d.detached_at.is_(None), d.step < _C.step)
+    lacks = d.pipeline == _C.pipeline, d.detached_at.is_(None), d.step < _C.step
+    return ~_C.confirmed & ~exists().where(*lacks, d.lags_until.is_(None) | _C.dates.has_key(d.sink))
 
 
 def _is_free() -> ColumnElement[bool]:

@@ -25,6 +25,7 @@ from sqlalchemy import (
     update,
 )
 
+from ratchet.ledger import lags
 from ratchet.ledger.database.name_lists import is_one_of
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.refusals import Refusal, Skip
@@ -77,14 +78,13 @@ def new_token() -> int:
 
 
 def behind(conn: Connection, state: PipelineState) -> DestinationRow | None:
-    """An attached destination that lacks a step, so that nothing more may be decided; the caller has the lock."""
-    return next(
-        (each for each in destinations_of(conn, state.pipeline) if each.is_attached and each.step < state.step), None
-    )
+    """Return a destination whose delivery the next commit must wait for. The caller has the lock."""
+    lacking = [each for each in destinations_of(conn, state.pipeline) if each.is_attached and each.step < state.step]
+    return next(iter(lags.excluding(conn, lacking)), None)
 
 
 def is_behind(conn: Connection, pipeline: str) -> bool:
-    """Whether an attached destination lacks a step, as it is at this moment."""
+    """Whether an attached destination lacks a step at this moment, even one that may lag."""
     lacks = and_(*_attached(pipeline), pipelines.c.pipeline == pipeline, destinations.c.step < pipelines.c.step)
     return conn.execute(select(exists().where(lacks))).scalar_one()
 

@@ -10,7 +10,7 @@ from ratchet.features.delivery import direct
 from ratchet.features.delivery.deliver import Open, deliver_pending, no_connections
 from ratchet.features.retention.compact import compact
 from ratchet.features.retention.expire import expire
-from ratchet.ledger import chunks, steps, topic_rows
+from ratchet.ledger import chunks, topic_rows
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import counted, name_of
@@ -45,10 +45,7 @@ def upkeep(ledger: Ledger, spec: Pipeline, is_active: IsActive, opens: Open = no
     # Step 2
     yield from _end_lost(ledger, spec, is_active)
     # Step 3
-    with ledger.begin() as conn:
-        behind = steps.is_behind(conn, spec.name)
-    if behind:
-        yield from deliver_pending(ledger, spec, opens)
+    yield from deliver_pending(ledger, spec, opens, may_lag=True)
     # Step 4
     moved = move_on(ledger, spec)
     if moved.committed:

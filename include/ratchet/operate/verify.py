@@ -12,7 +12,7 @@ from ratchet.errors import GONE, BadRow, KeptRecordsDamaged, SettingsError
 from ratchet.features.attempts import work_of
 from ratchet.features.delivery.deliver import Open, no_connections
 from ratchet.features.gaps import sink_gaps
-from ratchet.ledger import history, migrations, steps
+from ratchet.ledger import history, lags, migrations, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.records import record_erasures
@@ -141,7 +141,7 @@ def _destinations(ledger: Ledger, conn: Connection, spec: Pipeline, line: Line, 
     for address in undelivered_totals.addresses(conn, spec):
         faults.add(undelivered_totals.describe(spec.name, address))
     with ledger.begin() as latest:
-        current = steps.destinations_of(latest, line.pipeline)
+        current = lags.excluding(latest, steps.destinations_of(latest, line.pipeline))
     for of in current:
         if of.is_attached and of.step < line.step:
             rest = (

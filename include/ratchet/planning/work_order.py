@@ -34,6 +34,8 @@ from ratchet.protocol.deadlines import abort_overdue
 from ratchet.protocol.offsets import generations
 from ratchet.protocol.plan import voted_and_gone
 from ratchet.protocol.turns import waits_for
+from ratchet.sinks import stage
+from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
 
 T = TypeVar("T")
@@ -227,6 +229,8 @@ def _held_claim(conn: Connection, state: PipelineState, search: Search) -> Outco
     for row in search.held:
         if row.clear_number < search.run.clear_number:
             return _take(conn, state, search, row, "resumed", "resumed after a clear", afresh=True)
+        if not row.claim_ended and stage.needs_new_epoch(conn, sinks_of(search.spec), row):
+            return _take(conn, state, search, row, "resumed", "restarted, because PostgreSQL has lost its staged rows")
         is_waiting = row.state == State.PREPARED and not row.revision and waits_for(conn, state, row.txid)
         if not row.claim_ended and not is_waiting:
             return build_result(conn, search.spec, row.token, "resumed", "assigned to this run")

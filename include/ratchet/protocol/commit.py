@@ -103,7 +103,8 @@ def commit(
     9. Discard what is left of finished epochs, where this one has had others or stages; the maintenance finds the rest.
        Then run the `after` hooks.
 
-    Nothing is committed while a destination lacks what was committed before: it is brought there first.
+    Nothing is committed while a destination lacks what was committed before, unless it may lag: it is
+    brought there first.
 
     Raises Refused when the transaction is or becomes ABORTED, NotRevisable when a revision cannot be applied, both
     with the reason; OtherCode; CommitFailed when PostgreSQL refuses, and the history has it; LedgerUnreachable when the

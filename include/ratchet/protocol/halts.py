@@ -47,9 +47,7 @@ def count_failure(conn: Connection, spec: Pipeline, row: Transaction) -> tuple[i
     unfinished = row.state in (State.OPEN, State.ABORTED)
     failed = unfinished and not met_outages_alone(conn, row)
     failed = failed or (row.state == State.PREPARED and is_refused(conn, row))
-    if failed:
-        is_aborted = row.state == State.ABORTED
-        failed = not (row.reason == stage.LOST if is_aborted else stage.is_lost(conn, sinks_of(spec), row))
+    failed = failed and not stage.needs_new_epoch(conn, sinks_of(spec), row)
     failures = row.failures + failed
     is_final = failed and row.revision > 0 and last_code(conn, row) in _FINAL
     return failures, failed and (is_final or failures >= spec.max_failures)

@@ -16,7 +16,7 @@ from ratchet.features.times.time_ranges import Overlap, in_flight, overlapping
 from ratchet.ledger import requests, schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import Kind, Request
-from ratchet.ledger.rows import Binding, PipelineState
+from ratchet.ledger.rows import Binding, PipelineState, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.times.time_range import Period, Periods, covers
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
@@ -118,6 +118,11 @@ def for_queue(conn: Connection, spec: Pipeline, run: Run, claim: Claim) -> Reque
             break
         txids.add(txid)
     return _new(conn, spec, run, "queue", first.opened_at, sorted(txids)) if len(txids) > 1 else None
+
+
+def for_revision(conn: Connection, spec: Pipeline, run: Run, row: Transaction) -> Request:
+    """Describe a revision that the run has claimed. A release is no replay of its transaction."""
+    return _new(conn, spec, run, "queue", row.opened_at, [] if row.is_release else [row.txid])
 
 
 def for_cleared_batch(conn: Connection, spec: Pipeline, run: Run) -> Request | None:

@@ -14,7 +14,7 @@ from time import monotonic
 
 from sqlalchemy import func
 
-from ratchet.errors import Fenced, IllegalMove, RatchetError
+from ratchet.errors import Fenced, IllegalMove, RatchetError, Refused
 from ratchet.features.commits import commit, move_on
 from ratchet.features.corrections import replays
 from ratchet.features.delivery.deliver import Open
@@ -39,6 +39,7 @@ from ratchet.protocol.hooks import Committed
 from ratchet.protocol.plan import MOST_OFFSETS, end_of_interval
 from ratchet.runs import creation, target, unloaded
 from ratchet.runs.lookahead import Lookahead, is_safe
+from ratchet.runs.lost_stages import was_lost
 from ratchet.runs.progress import progress_of
 from ratchet.runs.pruned import check_cleared_run
 from ratchet.runs.target import Promise, Target
@@ -196,8 +197,10 @@ class Runner:
                             self.spec, begun, ahead, commits, partial(self._claim_ahead, request, begun, ahead)
                         )
                     reread = self._commit(request, begun.claim, opens, commits)
-                except Fenced as error:
+                except (Fenced, Refused) as error:
                     # An overlapping attempt of this task shares its claims.
+                    if isinstance(error, Refused) and not was_lost(self.ledger, begun.claim):
+                        raise
                     get_logger().warning(str(error))
                     ahead.clear()
                     continue
@@ -343,9 +346,12 @@ class Runner:
         return not progress.pending and request.is_loaded(claim.txid)
 
     def _commit(self, request: Request, claim: Claim, opens: Open, commits: int) -> Request | None:
-        """Commit and end a claim. Returns the stored request if there was a database transaction to read it in."""
+        """Commit and end a claim. Returns the stored request if there was a database transaction to read it in.
+
+        Lake copies may lag, because the run's commit task delivers the rest.
+        """
         log, started = get_logger(), monotonic()
-        outcome = commit(self.ledger, self.spec, claim, opens, partial(self.kafka_offsets, None))
+        outcome = commit(self.ledger, self.spec, claim, opens, partial(self.kafka_offsets, None), may_lag=True)
         log.info(outcome.message)
         if not isinstance(outcome, Committed):
             return None

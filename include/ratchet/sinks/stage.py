@@ -17,6 +17,7 @@ from ratchet.ledger.connection import driver_of
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import STAGE_SCHEMA, stages
+from ratchet.ledger.states import State
 from ratchet.ledger.work import Relation
 from ratchet.sinks import delta
 from ratchet.sinks.port import Sink
@@ -95,6 +96,11 @@ def is_lost(conn: Connection, sinks: Sequence[Sink], row: Transaction) -> bool:
     """Return whether the staging tables of an OPEN or PREPARED epoch have been emptied, or one of them is missing."""
     epoch = {"pipeline": row.pipeline, "txid": row.txid, "epoch": row.epoch}
     return any(is_staged(sink, row) for sink in sinks) and bool(conn.scalar(_IS_LOST, epoch))
+
+
+def needs_new_epoch(conn: Connection, sinks: Sequence[Sink], row: Transaction) -> bool:
+    """Return whether an unfinished epoch `is_lost`, or was aborted for that reason."""
+    return row.reason == LOST if row.state == State.ABORTED else row.is_unfinished and is_lost(conn, sinks, row)
 
 
 def drop(conn: Connection, relation: str) -> None:

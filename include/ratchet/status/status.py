@@ -14,7 +14,7 @@ from ratchet.features.committers.committers import DETAIL, Call
 from ratchet.features.corrections import erasures, replays
 from ratchet.features.corrections.erasures import Pending
 from ratchet.features.gaps import sink_gaps
-from ratchet.ledger import history, steps
+from ratchet.ledger import history, lags, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.database.name_lists import is_one_of
 from ratchet.ledger.records import record_erasures
@@ -141,6 +141,7 @@ class Reached:
 
     `refusal` is why the next delivery fails, and `ways_out` has the commands for that. `skipped` counts skipped rows.
     `cleanup_error` is why obsolete staged data, such as a two-phase sink's aborted attempts, could not be removed.
+    `next_delivery_at` is set instead of `waits_since` while the lake copy of a keyed sink lags as intended.
     """
 
     destination: str
@@ -156,6 +157,7 @@ class Reached:
     ways_out: tuple[WayOut, ...] = ()
     skipped: int = 0
     cleanup_error: str | None = None
+    next_delivery_at: datetime | None = None
 
 
 @dataclass(frozen=True)
@@ -274,6 +276,7 @@ def statuses(
     next_sources, waiting = _next_sources(conn, lines), replays.waiting_of(conn, names)
     given_up, otherwise = replays.given_up(conn, names), replays.committed_with_other_code(conn, names)
     reached, lacking = steps.destinations_of_all(conn, names), steps.lacking(conn, names)
+    lagging = lags.current(conn, [each for rows in reached.values() for each in rows])
     made, drift, dead_letters = _migrated(conn, names), recent_drift(conn, names), unreleased(conn, names)
     gaps = sink_gaps.recorded(conn, {name: each.state for name, each in lines.items()})
     erasing = record_erasures.with_pending(conn, names)
@@ -282,7 +285,10 @@ def statuses(
     for name in names:
         line = lines[name].state if name in lines else None
         last = line.step if line else 0
-        places = tuple(_reached(of, last, lacking.get((name, of.destination))) for of in reached.get(name, ()))
+        places = tuple(
+            _reached(of, last, now, lacking.get((name, of.destination)), lagging.get((name, of.destination)))
+            for of in reached.get(name, ())
+        )
         if line is None:
             nothing = Rate(over.total_seconds(), 0, 0, 0)
             stands = Status(name, now, None, 0, 0, 0, None, nothing, None, None, None, None, 0, (), destinations=places)
@@ -335,9 +341,12 @@ def _migrated(conn: Connection, names: Sequence[str]) -> set[str]:
     return set(conn.execute(select(targets.c.pipeline).where(is_one_of(targets.c.pipeline, names))).scalars())
 
 
-def _reached(of: DestinationRow, last: int, decided_at: datetime | None) -> Reached:
+def _reached(
+    of: DestinationRow, last: int, now: datetime, decided_at: datetime | None, lags_until: datetime | None
+) -> Reached:
     detached = of.detached_at, of.detached_by, of.detached_why
-    waits_since = max(of.reached_at, decided_at or of.reached_at) if of.step < last else None
+    times = filter(None, (of.reached_at, decided_at, of.lags_until and min(of.lags_until, now)))
+    waits_since = max(times) if of.step < last and not lags_until else None
     ways = refusal_ways_out(of.pipeline, of.destination, of.refusal.code, of.refusal.row) if of.refusal else ()
     return Reached(
         of.destination,
@@ -351,6 +360,7 @@ def _reached(of: DestinationRow, last: int, decided_at: datetime | None) -> Reac
         ways,
         len(of.skips),
         of.cleanup_error,
+        lags_until if of.step < last else None,
     )
 
 

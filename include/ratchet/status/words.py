@@ -163,6 +163,11 @@ def describe_destination(pipeline: str, state: Reached) -> str:
             f"{state.detached_why}; at sequence number {state.step}{backlog}; run "
             f"`{command_for('attach', pipeline, state.destination)}` to resume delivery"
         )
+    if state.next_delivery_at:
+        return (
+            f"{state.destination} (sink {state.sink}): at sequence number {state.step} of {state.last}; its next "
+            f"delivery is at {utc(state.next_delivery_at)}, and commits continue"
+        )
     if state.last > state.step:
         return (
             f"{state.destination} (sink {state.sink}): BEHIND, at sequence number {state.step} of {state.last}, since "

@@ -2,6 +2,7 @@
 
 import os
 from collections import Counter
+from functools import partial
 from random import Random
 
 import pytest
@@ -14,7 +15,7 @@ from ratchet.operate.actions import void
 from ratchet.runs.runner import Runner
 from ratchet.runs.target import Promise
 from tests.ledger.runs.scheduler import Scheduler
-from tests.ledger.staging import SPEC, head
+from tests.ledger.staging import SPEC, a_try, head, prepare
 
 SCHEDULES = int(os.environ.get("SCHEDULES", 2))
 
@@ -98,6 +99,27 @@ def test_traffic_in_other_partitions_does_not_prolong_that_wait(ledger, log):
         airflow.start_another()
         airflow.run_all(1)
     assert run.state == "failed" and "t-1" in run.lines[1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("moment", ["before the job", "after the vote"])
+def test_request_continues_after_a_crash_has_emptied_its_stage(ledger, log, moment):
+    log.stable = {0: 5, 1: 5}
+    airflow = Scheduler(ledger, SPEC, log, 1)
+    airflow.trigger()
+    airflow.run_all()
+    runner = Runner(ledger, SPEC, Run(SPEC.name, "run_1", 1), airflow.offsets, airflow.is_active)
+    first = runner.begin()
+    if moment == "after the vote":
+        prepare(ledger, SPEC, first)
+    else:
+        a_try(ledger, first)
+    for (table,) in query(ledger, "select tablename from pg_tables where schemaname = 'ratchet_stage'"):
+        with ledger.begin() as conn:
+            conn.exec_driver_sql(f'truncate ratchet_stage."{table}"')
+    assert runner.work(partial(prepare, ledger, SPEC), None) is None
+    revisions = query(ledger, "select state, epoch, failures from ratchet.transactions where revision > 0")
+    assert revisions == [("COMMITTED", first.claim.epoch + 1, 0)] and loaded(ledger) == log.stable
 
 
 def test_run_whose_transaction_is_voided_waits_for_the_earlier_ones(ledger, log):

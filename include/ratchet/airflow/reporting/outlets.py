@@ -43,14 +43,14 @@ def announce(context: Any, ledger: Ledger, spec: Pipeline, request: Request | No
         taken = announcements.take(conn, spec.name, _sender(context))
     if not taken:
         return False
-    effects = effects_of_commits(ledger, spec.name, [(each.txid, each.revision or 0) for each in taken if each.txid])
+    effects = effects_of_commits(ledger, spec.name, sorted({each.commit for each in taken if each.txid}))
     changes = combined_changes(spec, effects.transactions)
     requested = request and (whole_backfill(context, spec) if request.kind == "backfill" else request.period)
     for line in describe_changes(changes, requested, limit=None):
         get_logger().info(line)
     for sink, dates in announcements.dates_by_sink(taken).items():
-        # A sink that was added after a commit has no rows from it.
-        commits = [effect for effect in effects.transactions if sink in effect.rows]
+        own = {each.commit for each in taken if sink in each.dates}
+        commits = [each for each in effects.transactions if sink in each.rows and (each.txid, each.revision) in own]
         revised = {"revised": _revised(changes[sink], requested)} if sink in changes else {}
         extra = _extra(effects, sink, commits) | {"dates": dates} | revised
         context["outlet_events"][alias_of(spec.name)].add(asset_of(spec.name, sink), extra)

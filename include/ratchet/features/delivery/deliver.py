@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from datetime import timedelta
 from math import inf
 from time import monotonic
 from typing import Literal, cast
@@ -15,6 +16,7 @@ from sqlalchemy import func, select, update
 from ratchet.destinations import send_lock
 from ratchet.destinations.content import Change
 from ratchet.destinations.direct import Publisher, Staged
+from ratchet.destinations.lake import Lake
 from ratchet.destinations.port import Destination, Mark, Outside, Owner, Presence, Reach, Undecided, missing_table
 from ratchet.errors import (
     DestinationRefused,
@@ -29,7 +31,7 @@ from ratchet.features.delivery import rows as delivery_rows
 from ratchet.features.delivery.gaps import fill_delivered
 from ratchet.features.delivery.refused_row import identify
 from ratchet.features.delivery.report import DeliveryReport
-from ratchet.ledger import steps
+from ratchet.ledger import lags, steps
 from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.ledger.refusals import Refusal, RowReference
 from ratchet.ledger.rows import DestinationRow
@@ -61,7 +63,9 @@ def no_connections(destination: Destination, owner: Owner) -> Reach:
     )
 
 
-def deliver_pending(ledger: Ledger, spec: Pipeline, opens: Open, *, first: str | None = None) -> list[str]:
+def deliver_pending(
+    ledger: Ledger, spec: Pipeline, opens: Open, *, first: str | None = None, may_lag: bool = False
+) -> list[str]:
     """Deliver all pending commits to the attached destinations, and return a summary for each one that advanced.
 
     1. Store the destination's first commit marker, if it has none.
@@ -69,17 +73,19 @@ def deliver_pending(ledger: Ledger, spec: Pipeline, opens: Open, *, first: str |
     3. Read the rows of the next commit or, for a keyed sink, the current state of the keys that all pending commits
        touched. The destination applies them, and compares and moves its marker, atomically. Of several concurrent
        processes one succeeds, and the others read the marker again.
-    4. Record the new position in the ledger. Nothing else commits until then, so the rows cannot change meanwhile.
+    4. Record the new position in the ledger. Commits wait until then, unless the destination may lag.
 
     A failing destination does not hold up the others. The first error is raised afterwards: MarkMoved,
     DestinationUnreachable, DestinationRefused, or SettingsError if the spec lacks the destination. The next call
     resumes after the commits that were applied. The ledger keeps a refusal until the delivery succeeds.
 
-    The destination with the address `first` goes first, so that no other error hides its own.
+    The destination with the address `first` goes first, so that no other error hides its own. With `may_lag`, the lake
+    copy of a keyed sink is left out until its wait has ended, and its delivery starts the next wait.
     """
     with ledger.begin() as conn:
         state = read_line(conn, spec.name)
         attached = [target for target in steps.destinations_of(conn, spec.name) if target.is_attached]
+        attached = lags.excluding(conn, attached) if may_lag else attached
     if state is None:
         return []
     summaries: list[str] = []
@@ -88,7 +94,7 @@ def deliver_pending(ledger: Ledger, spec: Pipeline, opens: Open, *, first: str |
         if target.step < state.step:
             try:
                 with progress_step(f"delivering to {target.destination}"):
-                    summaries += _catch_up(ledger, spec, opens, target)
+                    summaries += _catch_up(ledger, spec, opens, target, may_lag=may_lag)
             except RatchetError as error:
                 first_error = first_error or error
     if first_error:
@@ -198,17 +204,26 @@ def _record_refusal(
         steps.set_refusal(conn, current, refusal)
 
 
-def _catch_up(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRow) -> list[str]:
+def _catch_up(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRow, *, may_lag: bool) -> list[str]:
     at, deadline = Mark(target.step, target.token), monotonic() + SEARCH_SECONDS
     report = DeliveryReport(target.destination)
+    if target.lags_until:
+        # If this delivery fails, commits wait for it.
+        with ledger.begin() as conn:
+            lags.end(conn, target.pipeline, target.destination)
     try:
         with open_destination(spec, opens, target) as (sink, destination, client):
             at = current_mark(ledger, client, target)
             cleanup_errors.clear_if_upkeep_is_off(ledger, target, destination)
+            may_lag = may_lag and isinstance(destination, Lake) and bool(sink.key_columns)
+            started = monotonic()
             while True:
                 with ledger.begin() as conn:
                     fill_delivered(conn, sink, target, at)
                     steps.reached(conn, target, at.step, at.token)
+                    if may_lag and report.has_delivered:
+                        lags.start(conn, target, timedelta(seconds=monotonic() - started))
+                        break
                 delivered = _deliver_next(ledger, target, sink, destination, client, at, report)
                 if delivered is None:
                     break
@@ -216,7 +231,7 @@ def _catch_up(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRo
                 at = delivered or current_mark(ledger, client, target)
     except (DestinationRefused, MarkMoved, StageMismatch) as error:
         if isinstance(error, MarkMoved) and (current := _restarted(ledger, target, at)):
-            return _catch_up(ledger, spec, opens, current) if current.is_attached else []
+            return _catch_up(ledger, spec, opens, current, may_lag=may_lag) if current.is_attached else []
         attempted = target if at.step == target.step else replace(target, step=at.step, token=at.token, refusal=None)
         # If the ledger fails now, the next attempt records the refusal.
         with suppress(RatchetError):

@@ -15,9 +15,12 @@ from ratchet.spec.pipeline import Pipeline
 class Delivery(CommitHook):
     """Checks the staged files of direct sinks just before the lock is taken, and delivers committed rows."""
 
-    def __init__(self, spec: Pipeline, ledger: Ledger, claim: Claim, opens: Open, logs: direct.Logs | None):
+    def __init__(
+        self, spec: Pipeline, ledger: Ledger, claim: Claim, opens: Open, logs: direct.Logs | None, *, may_lag: bool
+    ):
         super().__init__(spec)
         self._ledger, self._claim, self._opens, self._logs = ledger, claim, opens, logs
+        self._may_lag = may_lag
         self._checked: Epochs = ()
 
     def before_lock(self) -> None:
@@ -27,7 +30,7 @@ class Delivery(CommitHook):
         return direct.may_commit(self.spec, row, self._checked)
 
     def deliver(self) -> list[str]:
-        return deliver_pending(self._ledger, self.spec, self._opens)
+        return deliver_pending(self._ledger, self.spec, self._opens, may_lag=self._may_lag)
 
     def sweep(self, ledger: Ledger, spec: Pipeline, claim: Claim, outcome: Committed) -> list[str]:
         """Delete the staged files of finished epochs. This is an AfterCommit."""

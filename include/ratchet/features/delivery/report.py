@@ -24,6 +24,10 @@ class DeliveryReport:
         self._commits = self._rows = self._rows_read = 0
         self._version: str | None = None
 
+    @property
+    def has_delivered(self) -> bool:
+        return self._commits > 0
+
     def track(self, change: Change | Puts) -> Change | Puts:
         """Return a copy of the change that reports here while its rows are read."""
         self._rows_read = 0

@@ -53,10 +53,9 @@ def compact(ledger: Ledger, spec: Pipeline) -> str | None:
         if misfit:
             # By a spec of before, what was migrated for a newer one would lose the columns that it does not know.
             return f"{spec.name}: compaction was skipped: {misfit}"
-        until = line.compacted
-        if not steps.behind(conn, line):
-            # Which keys a step has touched a destination that has still to get it is told by its delta.
-            until = max(until, old_until(conn, line, line.compacted, spec.keep_deltas, unheld_until(conn, spec, line)))
+        # A destination needs the deltas of the commits that it lacks, for their keys.
+        limit = min(unheld_until(conn, spec, line), steps.delivered_until(conn, line))
+        until = max(line.compacted, old_until(conn, line, line.compacted, spec.keep_deltas, limit))
         if until > line.compacted:
             owned = select(targets.c.schema + "." + targets.c.name).where(targets.c.pipeline == spec.name)
             values = {"compacted": until, "compacted_tables": sorted(conn.scalars(owned))}

@@ -48,11 +48,10 @@ def _expire_batch(conn: Connection, spec: Pipeline, sink: Sink) -> tuple[int, in
     state = read_line(conn, spec.name)
     if state is None or sink.expires_after is None or validation.find_mismatch(conn, spec):
         return None
-    if sink.destinations and steps.is_behind(conn, spec.name):
-        # A destination may still need these rows. Commits after this check are too recent to expire.
-        return None
+    # A destination may still need the later rows. Commits after this check are too recent to expire.
+    limit = steps.delivered_until(conn, state) if sink.destinations else None
     after = retention.last_expired_txid(conn, spec.name, [sink.table])
-    until = old_until(conn, state, after, sink.expires_after)
+    until = old_until(conn, state, after, sink.expires_after, limit)
     if until <= after:
         return None
     to = min(until, step(conn, spec.name, after, until))

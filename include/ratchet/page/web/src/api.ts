@@ -10,7 +10,7 @@ export interface Unfinished {
 }
 export interface Pause { txid: number; who: string; reason: string; at: string }
 export interface Destination {
-  destination: string; sink: string; step: number; last: number; reached_at: string; waits_since: string | null;
+  destination: string; sink: string; step: number; last: number; reached_at: string; waits_since: string | null; next_delivery_at: string | null;
   detached_at: string | null; detached_by: string | null; detached_why: string | null; skipped: number;
   refusal: Refusal | null; ways_out: { what: string; then: string; command: string | null }[]; attach_command: string;
 }

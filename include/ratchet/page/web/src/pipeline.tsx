@@ -137,6 +137,7 @@ function DestinationStatus({ destination, gaps }: { destination: Destination; ga
     if (own.some((each) => !each.accepted)) return <><Badge kind="warning">Incomplete</Badge><small>Receives new commits, but has a gap</small></>;
     return <><Badge kind="success">Up to date</Badge>{own.length > 0 && <small>Apart from accepted gaps</small>}</>;
   }
+  if (destination.next_delivery_at) return <><Badge kind="success">On schedule</Badge><small>Next delivery at {timestamp(destination.next_delivery_at)}</small></>;
   return <>{destination.refusal ? <Badge kind="error">Failed</Badge> : <Badge kind="running">Lagging</Badge>}<small>New commits wait for this delivery</small></>;
 }
 
