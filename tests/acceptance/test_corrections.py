@@ -49,6 +49,6 @@ def test_replay_by_mapped_tasks_survives_the_loss_of_its_stage(asked):
     for (table,) in stages:
         asked._ledger.execute(sql.SQL("truncate {}").format(sql.Identifier("ratchet_stage", table)))
     asked.release()
-    assert asked.ended(run) == "success" and "PostgreSQL has lost its staged rows" in asked.log(run, "commit")
+    assert asked.ended(run) == "success" and "PostgreSQL has lost its staged rows" in asked.last_log(run, "commit")
     values = asked._ledger.execute("select v from asked_rows where _txid = %s order by 1", [asked.head()])
     assert [v for (v,) in values] == [0, 10, 20, 30, 40]
