@@ -263,10 +263,10 @@ def test_who_may_not_move_is_offered_no_move(open_, line):
 @pytest.mark.parametrize("size", SIZES)
 def test_a_destination_that_is_behind_is_found_and_detached(open_, behind, size: str):
     page = settled(open_("/ratchet/", size=size))
-    expect(page.get_by_text("warehouse:copied is lagging")).to_be_visible()
+    expect(page.get_by_text("warehouse:copied is behind")).to_be_visible()
     page.get_by_role("link", name="line", exact=True).click()
     there = page.get_by_role("region", name="Destinations")
-    expect(there.get_by_role("cell")).to_contain_text(["Lagging", "1 commit"])
+    expect(there.get_by_role("cell")).to_contain_text(["Behind", "1 commit"])
     assert axe_of(page) == 0 and page.evaluate("document.documentElement.scrollWidth") <= SIZES[size][0]
     shot(page, f"destinations-{size}")
     dialog = make(page, "Detach", "Detach warehouse:copied from line", "it is gone")

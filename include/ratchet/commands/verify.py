@@ -36,7 +36,7 @@ def verify(
 ) -> None:
     """Check the sinks against the ledger: history, offset ranges, txids, row counts, checksums and kept records.
 
-    Destinations are checked too, which needs their connections.
+    Destinations are checked too, which needs their connections. A lake copy that lags gets its delivery first.
     The output ends with a list of everything that was not checked.
     Exits with status 3 if a check finds a fault, a destination cannot be read, or --recompute skips a transaction.
     """

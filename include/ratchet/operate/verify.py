@@ -10,7 +10,7 @@ from sqlalchemy import Connection, exists, literal_column, select
 
 from ratchet.errors import GONE, BadRow, KeptRecordsDamaged, SettingsError
 from ratchet.features.attempts import work_of
-from ratchet.features.delivery.deliver import Open, no_connections
+from ratchet.features.delivery.deliver import Open, deliver_lagging, no_connections
 from ratchet.features.gaps import sink_gaps
 from ratchet.ledger import history, lags, migrations, steps
 from ratchet.ledger.connection import Ledger
@@ -73,6 +73,8 @@ def verify(
     that are merged into the base are checked by their fold alone. Memory does not grow with what is checked.
     SettingsError where there is no transaction `since`.
     """
+    if opens is not None:
+        deliver_lagging(ledger, spec, opens)
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
         if line is None:
@@ -141,7 +143,7 @@ def _destinations(ledger: Ledger, conn: Connection, spec: Pipeline, line: Line, 
     for address in undelivered_totals.addresses(conn, spec):
         faults.add(undelivered_totals.describe(spec.name, address))
     with ledger.begin() as latest:
-        current = lags.excluding(latest, steps.destinations_of(latest, line.pipeline))
+        current = [of for of in steps.destinations_of(latest, line.pipeline) if not lags.is_on_schedule(latest, of)]
     for of in current:
         if of.is_attached and of.step < line.step:
             rest = (

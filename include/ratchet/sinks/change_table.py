@@ -360,7 +360,7 @@ def _working(declaration: Upsert, watched: tuple[str, ...]) -> Upsert:
 
 @lru_cache(maxsize=4096)
 def _plain(sink: ChangeTable) -> Upsert:
-    return Upsert.model_construct(**dict(sink))
+    return ConnectorUpsert.model_construct(**dict(sink))
 
 
 def _position(rows: FromClause) -> ColumnElement[Any]:

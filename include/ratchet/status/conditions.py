@@ -173,7 +173,7 @@ def _impaired(status: Status) -> Iterator[Condition]:
         if each.detached_at:
             yield Condition("warning", "Warning", f"{each.destination} is detached")
         elif not each.refusal and each.waits_since and status.at - each.waits_since > _DELAY:
-            yield Condition("warning", "Delayed", f"{each.destination} is lagging")
+            yield Condition("warning", "Delayed", f"{each.destination} is behind")
     if status.unattended:
         yield Condition("warning", "Warning", "Maintenance is not running")
     if status.periods and status.periods.overdue(status.at) > STALLED:

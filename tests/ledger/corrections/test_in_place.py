@@ -2,8 +2,9 @@
 
 import pytest
 
-from ratchet import Accumulate, DeltaLake, First, Upsert
+from ratchet import Accumulate, Debezium, DeltaLake, First, Pipeline, Topic, Upsert
 from ratchet.operate.delivery.destinations import How, attach, detach
+from ratchet.testing import Record
 from tests.ledger.corrections.shop import ANN, BOB, COLUMNS, SINKS, declare, order
 
 pytestmark = pytest.mark.slow
@@ -42,6 +43,19 @@ def test_rows_that_lose_remain_for_later_corrections(shop):
     box.commit()
     assert rows(box, "firsts") == [(1, 2), (2, 4), (3, 16)]
     assert box.totals() == {ANN: 2, BOB: 20} and box.verify() == []
+
+
+@pytest.mark.parametrize("columns", ["customer string", "customer string, tags array<int>"])
+def test_mirror_has_each_row_once_after_erasures(shop, columns):
+    source = Topic("t", key="id int not null", value=Debezium(columns))
+    sinks = [Upsert("latest", key="id int not null", columns=columns)]
+    spec = Pipeline(name="shop", source=source, sinks=sinks, keep_records="forever")
+    events = ({"op": "c", "after": {"customer": name, "tags": [1]}} for name in (ANN, BOB, "another"))
+    box = shop([Record(event, key=key) for key, event in enumerate(events)], spec)
+    for customer in (ANN, BOB):
+        box.erase_records(customer=customer)
+        box.commit()
+    assert box.query('select id from ratchet_delta."public.latest"') == [{"id": 2}] and box.verify() == []
 
 
 @pytest.mark.parametrize("kind", [First, Upsert])

@@ -104,6 +104,16 @@ def deliver_pending(
     return summaries
 
 
+def deliver_lagging(ledger: Ledger, spec: Pipeline, opens: Open) -> None:
+    """Try to bring the lake copies that lag up to date. A failure is not stored, because the caller may only read."""
+    with ledger.snapshot() as conn:
+        state, targets = read_line(conn, spec.name), steps.destinations_of(conn, spec.name)
+    for target in targets:
+        if state and target.lags_until and target.is_attached and target.step < state.step:
+            with suppress(RatchetError):
+                _catch_up(ledger, spec, opens, target, may_lag=False, stores_refusal=False)
+
+
 def peek_marker(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRow) -> Mark | None:
     """Read a destination's commit marker and validate it against the ledger, without changing anything.
 
@@ -204,13 +214,15 @@ def _record_refusal(
         steps.set_refusal(conn, current, refusal)
 
 
-def _catch_up(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRow, *, may_lag: bool) -> list[str]:
+def _catch_up(
+    ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRow, *, may_lag: bool, stores_refusal: bool = True
+) -> list[str]:
     at, deadline = Mark(target.step, target.token), monotonic() + SEARCH_SECONDS
     report = DeliveryReport(target.destination)
     if target.lags_until:
         # If this delivery fails, commits wait for it.
         with ledger.begin() as conn:
-            lags.end(conn, target.pipeline, target.destination)
+            lags.end(conn, target)
     try:
         with open_destination(spec, opens, target) as (sink, destination, client):
             at = current_mark(ledger, client, target)
@@ -230,6 +242,8 @@ def _catch_up(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRo
                 # False means that another process has delivered first or has written to the destination.
                 at = delivered or current_mark(ledger, client, target)
     except (DestinationRefused, MarkMoved, StageMismatch) as error:
+        if not stores_refusal:
+            raise
         if isinstance(error, MarkMoved) and (current := _restarted(ledger, target, at)):
             return _catch_up(ledger, spec, opens, current, may_lag=may_lag) if current.is_attached else []
         attempted = target if at.step == target.step else replace(target, step=at.step, token=at.token, refusal=None)

@@ -8,7 +8,7 @@ from datetime import datetime
 from sqlalchemy import Connection, func, select
 
 from ratchet.errors import NotMigrated
-from ratchet.ledger import lags, steps
+from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import PeriodState, PipelineState
 from ratchet.ledger.schema import destinations
@@ -61,10 +61,7 @@ def advance(
         return state
     with ledger.begin() as conn:
         pipeline = _lock_unchanged(conn, state)
-        if pipeline is None or pipeline.head < state.after_txid:
-            return state
-        if not is_delivered(conn, spec.name, state.after_txid):
-            lags.end(conn, spec.name)
+        if pipeline is None or pipeline.head < state.after_txid or not is_delivered(conn, spec.name, state.after_txid):
             return state
         incomplete = incomplete_txids(conn, spec, pipeline, state.closed_until, state.after_txid)
         record_reclosing(conn, state, until)

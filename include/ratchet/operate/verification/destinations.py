@@ -10,8 +10,8 @@ from ratchet.destinations.port import Undecided
 from ratchet.destinations.postgres.reader import count_rows
 from ratchet.destinations.reader import Reader, reading
 from ratchet.errors import RatchetError
-from ratchet.features.delivery.deliver import Open, deliver_pending, open_destination, peek_marker
-from ratchet.ledger import destination_gaps, lags, steps
+from ratchet.features.delivery.deliver import Open, deliver_lagging, open_destination, peek_marker
+from ratchet.ledger import destination_gaps, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.work import counted
@@ -39,9 +39,9 @@ def tally(
     A keyed row belongs to the transaction that last changed it. An unreachable or unsettled destination is a fault.
     A lake copy that lags gets its delivery first.
     """
+    deliver_lagging(ledger, spec, opens)
     with ledger.snapshot() as conn:
         known = steps.destinations_of(conn, spec.name)
-        lagging = lags.current(conn, known)
     for destination in known:
         address = destination.destination
         say(f"{spec.name}: {address}")
@@ -50,8 +50,6 @@ def tally(
                 raise NotComparable("it is detached")
             if not destination.started:
                 raise NotComparable("nothing was sent yet")
-            if (spec.name, address) in lagging:
-                deliver_pending(ledger, spec, opens, first=address)
             mark = None
             with suppress(Undecided):
                 mark = peek_marker(ledger, spec, opens, destination)

@@ -98,6 +98,22 @@ def test_status_and_verify_take_it_as_normal(lagging):
 
 
 @pytest.mark.slow
+def test_verify_delivers_after_the_wait_too(lagging):
+    end_wait(lagging)
+    for opens in (None, lagging.opens):
+        assert [fault for check in verify(lagging.ledger, lagging.spec, opens=opens) for fault in check.faults] == []
+    assert lagging.there() == [("y", 1, 1), ("z", 2, 2)]
+
+
+@pytest.mark.slow
+def test_nothing_lags_while_periods_close(lagging):
+    query(lagging, "insert into ratchet.periods (pipeline, after_txid) values ('line', 2) returning 1")
+    for run, value in (("c", 3), ("d", 4)):
+        arrive(lagging, run, [row("y", value)])
+        assert lagging.there() == [("y", value, value), ("z", 2, 2)]
+
+
+@pytest.mark.slow
 def test_only_the_lagging_sink_is_announced_late(lagging):
     def announced():
         with lagging.ledger.begin() as conn:

@@ -138,7 +138,7 @@ function DestinationStatus({ destination, gaps }: { destination: Destination; ga
     return <><Badge kind="success">Up to date</Badge>{own.length > 0 && <small>Apart from accepted gaps</small>}</>;
   }
   if (destination.next_delivery_at) return <><Badge kind="success">On schedule</Badge><small>Next delivery at {timestamp(destination.next_delivery_at)}</small></>;
-  return <>{destination.refusal ? <Badge kind="error">Failed</Badge> : <Badge kind="running">Lagging</Badge>}<small>New commits wait for this delivery</small></>;
+  return <>{destination.refusal ? <Badge kind="error">Failed</Badge> : <Badge kind="running">Behind</Badge>}<small>New commits wait for this delivery</small></>;
 }
 
 function Destinations({ pipeline }: { pipeline: Pipeline }) {
