@@ -10,6 +10,9 @@ with DAG("flights_report", description="Loads the flights, and reports the days 
 
     @task
     def report(load: Any) -> None:
+        if not load["txids"]:
+            print("No flights were waiting, so nothing has changed.")
+            return
         print(f"Transactions: {load['txids']}. Changed days: {load['dates']['flights']}.")
 
     report(LoadOperator(task_id="load", pipeline="flights").output)
