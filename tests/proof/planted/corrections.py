@@ -8,9 +8,21 @@ bug = partial(plant, layers=("corrections", "schedules"))
 
 PLANTS = [
     bug(
+        "compaction passes a lagging copy",
+        "features/retention/compact.py",
+        "steps.delivered_until(conn, line)",
+        "line.head",
+    ),
+    bug(
+        "the runner-up of a replaced row stays in its chunk",
+        "features/corrections/carry.py",
+        "writer.write_chunk if may_win else writer.keep_chunk",
+        "writer.keep_chunk",
+    ),
+    bug(
         "the rows that lose against another of their key are dropped",
         "sinks/chunks.py",
-        "_encode(sink, rows.filter(has_lost), None)",
+        "encode(sink, rows.filter(has_lost), None)",
         "None",
     ),
     bug(

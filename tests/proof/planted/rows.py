@@ -103,7 +103,7 @@ PLANTS = [
     plant(
         "rows expire whatever their age",
         "features/retention/expire.py",
-        "    until = old_until(conn, state, after, sink.expires_after)",
+        "    until = old_until(conn, state, after, sink.expires_after, limit)",
         "    until = state.head",
     ),
     plant(
