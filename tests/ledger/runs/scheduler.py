@@ -3,10 +3,11 @@
 from dataclasses import dataclass, field, replace
 from itertools import count
 
+from ratchet.features.attempts import cast_vote, take_try
 from ratchet.features.commits import commit
 from ratchet.ledger import announcements, requests
 from ratchet.ledger.requests import Request
-from ratchet.ledger.work import Run
+from ratchet.ledger.work import Run, SliceWork
 from ratchet.planning.begin_result import Begun, Skipped
 from ratchet.planning.follow_up_runs import wants_another_run
 from ratchet.protocol import claims
@@ -15,7 +16,7 @@ from ratchet.runs import target
 from ratchet.runs.outcome import finish
 from ratchet.runs.runner import Runner
 from ratchet.runs.target import Promise
-from tests.ledger.staging import prepare
+from tests.ledger.staging import rows_of, vote_of, write_all
 
 
 @dataclass
@@ -117,7 +118,11 @@ class Scheduler:
             target.excuse_if_paused(self.ledger, self.spec, runner.run)
 
     def _process(self, begun):
-        prepare(self.ledger, self.spec, begun)
+        """An adopted transaction may have voted already."""
+        for part in begun.slices:
+            if isinstance(work := take_try(self.ledger, self.spec, begun.claim, part.number), SliceWork):
+                sinks = write_all(self.ledger, self.spec, work, rows_of(self.spec, work))
+                cast_vote(self.ledger, self.spec, work.token, vote_of(self.spec, work, sinks))
 
     def _settle(self, run, failure):
         with self.ledger.begin() as conn:
