@@ -25,6 +25,7 @@ alter table ratchet.replays drop periods, drop constraint replays_pkey,
 alter table ratchet.record_erasures drop old_files;
 drop table ratchet.acknowledgements;
 drop table ratchet.announcements;
+alter table ratchet.destinations drop lags_until;
 update ratchet.alembic_version set version_num = '0027_change_cursor'
 """
 
