@@ -313,7 +313,7 @@ class Keyed(Sink, frozen=True):
         if of.release is None:
             conn.execute(delete(into).where(*self._is_replaced(of)))
         by_writer = select(into.c._writer, func.count()).where(into.c._txid == of.txid).group_by(into.c._writer)
-        kept = dict(map(tuple, conn.execute(by_writer))) if self._is_in_place(of) else {}
+        kept = {writer: rows for writer, rows in conn.execute(by_writer)} if self._is_in_place(of) else {}
         copying = insert(into).from_select(columns, delta.select_rows(of.rows, self, *columns))
         delta.check_count(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
         self._check_delta(conn, of)
@@ -372,6 +372,17 @@ class Keyed(Sink, frozen=True):
         since = select(deltas).where(deltas.c._txid > left.head, deltas.c._txid <= head)
         since = since.cte("since").prefix_with("MATERIALIZED")
         return [without_index(since, wanted)]
+
+    def save_if_intact(self, conn: Connection, which: Conditions, head: int) -> Table | None:
+        """Copy some keys' rows to a temporary table. Return None if they were modified outside ratchet."""
+        stored = select(self.target).where(*which(self.target))
+        versions = select(self.delta).where(*which(self.delta), self.delta.c._txid <= head)
+        expected = self.living(self.reduced(versions.subquery(), self._names).subquery())
+        if conn.execute(sa.union_all(stored.except_(expected), expected.except_(stored))).first():
+            return None
+        rows = temporary(conn, self._named("intact"), stored.selected_columns)
+        conn.execute(insert(rows).from_select(rows.c.keys(), stored))
+        return rows
 
     def is_damaged(self, conn: Connection, left: Touched, head: int) -> bool:
         """Whether the rows that `refold` is about to replace were modified outside ratchet.

@@ -278,7 +278,7 @@ def _keyed_commits(conn: Connection, pipeline: str, sink: Sink, after: int, last
     commits: list[_KeyedCommit] = []
     for row in conn.execute(query.where(*conditions).order_by(n.step)):
         written = [vote_from_json(vote) for vote in row.votes or () if vote]
-        if kept := (row.applied or {}).get(KEPT):
+        if row.applied and (kept := row.applied.get(KEPT)):
             written.append(SinkVote(tuple(kept["writers"]), kept["rows"], 0))
         if sink.derived_from and row.applied:
             written = [SinkVote((key_log.writer_of((row.txid, row.revision)),), row.applied.get(key_log.COUNT, 0), 0)]

@@ -24,7 +24,6 @@ from ratchet.protocol.applied import last_committed, voted_of
 from ratchet.sinks import catalog, erasures
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.keyed import Keyed
-from ratchet.sinks.keys import temporary
 from ratchet.sinks.lookup import totals_of
 from ratchet.sinks.revisions import exchanged
 from ratchet.sinks.revisions.subtotals import LEVEL_STEP
@@ -82,7 +81,7 @@ class KeyErasure:
         self._check_records_erased({txid for txid in kept if not only_deletes[txid]})
         txids = [txid for txid in txids if txid not in kept]
         totals = [each for each in totals_of(self.spec) if each.derived_from == self.sink.name]
-        counted = self._save_if_intact() if totals else None
+        counted = self.sink.save_if_intact(conn, self._is_key, self.state.head) if totals else None
         sums = self._delete_deltas(txids)
         shown = (cast(table.c[each.name], Text).label(each.name) for each in self.sink.declared)
         deleted = conn.execute(table.delete().where(*self._is_key(table)).returning(*shown)).mappings().first()
@@ -146,18 +145,6 @@ class KeyErasure:
             sa.false(), *(sa.column(name).is_not(None) for name in names if name not in sink.deletes_by)
         )
         return list(sink.blank(self.conn, *self._is_key(sink.delta), among(sink.delta.c._txid, txids), has_values))
-
-    def _save_if_intact(self) -> Table | None:
-        """Copy the key's row as the totals have counted it. Return None if it was modified outside ratchet."""
-        conn, sink = self.conn, self.sink
-        stored = select(sink.target).where(*self._is_key(sink.target))
-        versions = select(sink.delta).where(*self._is_key(sink.delta), sink.delta.c._txid <= self.state.head)
-        expected = sink.living(sink.reduced(versions.subquery(), [each.name for each in sink.written]).subquery())
-        if conn.execute(sa.union_all(stored.except_(expected), expected.except_(stored))).first():
-            return None
-        row = temporary(conn, "_ratchet_erased_row", stored.selected_columns)
-        conn.execute(row.insert().from_select(row.c.keys(), stored))
-        return row
 
     def _update_dependents(self, totals: Sequence[Totals], counted: Table | None, reason: str, who: str) -> None:
         conn, name, last = self.conn, self.spec.name, last_committed(self.conn, self.state)
