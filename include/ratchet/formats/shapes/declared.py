@@ -77,15 +77,18 @@ def declared_fields(columns: Iterable[Column]) -> list[DeclaredField]:
 def cells_of(fields: Iterable[DeclaredField], rows: pa.RecordBatch) -> list[Cells]:
     """Return the cells of each field."""
     numbers, known = np.arange(rows.num_rows), dict[tuple[str, Path], Cells]()
-
-    def at(column: str, steps: Path) -> Cells:
-        if not steps:
-            return Cells(rows[column], numbers)
-        if (column, steps) not in known:
-            known.update(((column, (*steps[:-1], step)), cells) for step, cells in _inner(at(column, steps[:-1])))
-        return known[column, steps]
-
-    return [at(field.column.name, field.steps) for field in fields]
+    result: list[Cells] = []
+    # A recursive closure would be a reference cycle, which keeps the batch until the next garbage collection.
+    for field in fields:
+        name = field.column.name
+        cells = Cells(rows[name], numbers)
+        for depth, step in enumerate(field.steps):
+            outer = field.steps[:depth]
+            if (name, (*outer, step)) not in known:
+                known.update(((name, (*outer, each)), inner) for each, inner in _inner(cells))
+            cells = known[name, (*outer, step)]
+        result.append(cells)
+    return result
 
 
 def _inner(outer: Cells) -> Iterator[tuple[str, Cells]]:
