@@ -15,6 +15,9 @@ TARGETS = {
     "kept": ("replay", "load", "at most 1.7"),
     "upsert": ("replay CPU", "load CPU", "at most 1.8"),
     "small": ("baseline", "replay", "at least 2"),
+    "batches": ("baseline", "replay", "at least 10"),
+    "batches_first": ("baseline", "replay", "at least 10"),
+    "batches_frame": ("baseline", "replay", "at least 10"),
     "history": ("long", "short", "at most 12"),
     "day": ("day", "tenth", "at most 12"),
     "preview": ("preview CPU", "replay CPU", "at most 0.5"),
@@ -25,8 +28,9 @@ TARGETS = {
     "erasure": ("erasure", "limit", "at most 1"),
 }
 """The two figures that each work compares, and the target for their ratio."""
-WITH_BASELINE = frozenset({"large", "kept", "upsert", "small"})
-_SELF_WARMING = frozenset({"small", "day", "preview", "preview_sql"})
+_BATCHES = "batches", "batches_first", "batches_frame"
+WITH_BASELINE = frozenset({*_BATCHES, "large", "kept", "upsert", "small"})
+_SELF_WARMING = frozenset({*_BATCHES, "small", "day", "preview", "preview_sql"})
 """The works that need no large load to warm the servers."""
 
 
@@ -55,7 +59,9 @@ def main() -> None:
             record(work, measure())
     if checkout:
         print(f"With the code of {options.baseline}:", flush=True)
-        arguments = [f"--{name}={getattr(options, name)}" for name in ("records", "keys", "transactions", "runs")]
+        arguments = [
+            f"--{name}={getattr(options, name)}" for name in ("records", "keys", "transactions", "day", "runs")
+        ]
         arguments += [*(work for work in works if work in WITH_BASELINE), *["--dated"] * options.dated]
         for work, earlier in baseline.run(checkout, "replay", *arguments)["seconds"].items():
             record(work, results[work] | {"baseline": earlier["replay"], "baseline lock": earlier["replay lock"]})
@@ -66,6 +72,8 @@ def main() -> None:
 def _prepare(deployment: Deployment, work: str, options: argparse.Namespace) -> measurements.Measure:
     if work == "small":
         return measurements.small(deployment, options.transactions, options.runs)
+    if work in _BATCHES:
+        return measurements.batches(deployment, work, options.day)
     if work == "history":
         return measurements.growth(deployment, "accumulate", ("short", "long"), options.transactions)
     if work == "day":
@@ -86,7 +94,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_count("records", 8_000_000, "the size of large, kept, day_append and day_accumulate", minimum=PARTITIONS)
     parser.add_count("keys", 2_000_000, "the size of upsert and day_upsert", minimum=PARTITIONS)
     parser.add_count("transactions", 200, "the size of small, and of the short history")
-    parser.add_count("day", 5_000, "the transactions of day")
+    parser.add_count("day", 5_000, "the transactions of day and batches")
     parser.add_count("previewed", 500, "the transactions of preview and preview_sql")
     parser.add_count("runs", 3, "the runs behind each median; history and day run once")
     parser.add_argument("--baseline", help="a git revision to compare the replays with")

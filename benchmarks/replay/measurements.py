@@ -61,6 +61,18 @@ def growth(deployment: Deployment, sink: str, names: tuple[str, str], transactio
     return measure
 
 
+def batches(deployment: Deployment, name: str, transactions: int) -> Measure:
+    """Backfill small transactions. `name` is `batches`, `batches_first` or `batches_frame`."""
+    backlog = Backlog({}, transactions * HISTORY_RECORDS, max_records=HISTORY_RECORDS)
+    pipeline = deployment.add(name, "first" if name.endswith("first") else "append", backlog)
+
+    def measure() -> dict[str, float]:
+        pipeline.load_without_airflow(with_spark=False)
+        return _medians([{"replay": pipeline.backfill()}])
+
+    return measure
+
+
 def preview(deployment: Deployment, name: str, transactions: int, runs: int) -> Measure:
     """Alternate dry runs of an Append's small transactions with their replays, less the idle servers' CPU time."""
     backlog = Backlog({}, transactions * HISTORY_RECORDS, max_records=HISTORY_RECORDS)

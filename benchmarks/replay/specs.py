@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from benchmarks.end_to_end.specs import build_spec
-from ratchet import Json, Pipeline, Sql, Topic
+from ratchet import Accumulate, Json, Pipeline, Sql, Topic
 
 JOBS = "bench_jobs"
 IMPORTS = "import pyarrow as pa\nimport pyarrow.compute as pc\n"
@@ -13,6 +13,10 @@ TRANSFORM = """
 def add_{version}(records: pa.Table) -> dict[str, pa.Table]:
     scores = pc.add(records["score"], pa.scalar({version}, pa.int32()))
     return {{"{name}_rows": records.set_column(records.column_names.index("score"), "score", scores)}}
+
+
+def frame_{version}(records):
+    return {{"{name}_rows": records.withColumn("score", records["score"] + {version})}}
 """
 
 
@@ -21,12 +25,13 @@ def versioned_spec(
 ) -> Pipeline:
     """Return a pipeline with default sizes that adds `version` to every score. Version 0 has no transform.
 
-    The transform is SQL if the name ends in `_sql`, and otherwise an Arrow function.
+    The transform is SQL if the name ends in `_sql`, a DataFrame function if it ends in `_frame`, and otherwise an
+    Arrow function. A First has totals.
     """
     changes: dict[str, object] = {
         "schedule": "@daily",
         "event_time": event_time,
-        "transform": f"{JOBS}.{name}:add_{version}" if version else None,
+        "transform": f"{JOBS}.{name}:{'frame' if name.endswith('_frame') else 'add'}_{version}" if version else None,
     }
     if version and name.endswith("_sql"):
         others = "id, account, amount, kind" + ", paid_at" * ("paid_at" in columns)
@@ -35,4 +40,7 @@ def versioned_spec(
     if keeps_records:
         changes["keep_records"] = "forever"
     spec = build_spec(name, sink, topic, re.sub(r"\(\w+\) from \w+", "", columns), "")
+    if sink == "first":
+        totals = Accumulate(f"{name}_totals", of=f"{name}_rows", key="account string", sum="score int")
+        changes["sinks"] = (*spec.sinks, totals)
     return spec.model_copy(update={**changes, "source": Topic(topic, value=Json(columns))})

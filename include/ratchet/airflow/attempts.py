@@ -19,6 +19,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Claim, SliceWork, counted
 from ratchet.logs import about, get_logger
 from ratchet.protocol.votes import NothingToDo
+from ratchet.runs.batches import Outputs
 from ratchet.runs.lost_stages import was_lost
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline
@@ -68,6 +69,16 @@ class Attempts:
                 with log_progress(f"processing {counted(len(shared), 'small transaction')}"):
                     self._attend(job, slices[0][0])
                 self._taken |= {key: (work, job.results.get(work.token)) for key, work in works.items()}
+
+    def compute(self, lead: Claim, works: Sequence[SliceWork]) -> Outputs:
+        """Process the followers of a batch in one job on Spark Connect. Their own attempts report any errors."""
+        from ratchet.airflow.connect import FollowersJob
+
+        self._check_alive()
+        job = FollowersJob(self._target.url, self._spec, works, self._ledger, self._servers(), self._session)
+        with suppress(RatchetError), log_progress(f"processing {counted(len(works), 'small transaction')}"):
+            self._attend(job, lead)
+        return job.outputs
 
     def process(self, claim: Claim, number: int) -> None:
         """Work on a slice until it has voted. An unsuitable Spark connection fails before an attempt is taken."""

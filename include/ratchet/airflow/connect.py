@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from types import MappingProxyType
 from typing import Any
 
 from pyspark.errors import PySparkException
 
 from ratchet.airflow.reporting.progress import report_spark_tasks
 from ratchet.features.attempts import process_slice
+from ratchet.features.corrections.batches.results import Output
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceToken, SliceWork, counted
 from ratchet.logs import get_logger
@@ -21,7 +23,7 @@ from ratchet.spark.cache_markers import release_lost
 from ratchet.spark.engine import session_for
 from ratchet.spark.servers import Servers
 from ratchet.spark.shared_job import Computed
-from ratchet.spark.slice import compute_small, run_slice
+from ratchet.spark.slice import compute_followers, compute_small, run_slice
 from ratchet.spark.task_session import TaskSession
 from ratchet.spec.pipeline import Pipeline
 
@@ -105,3 +107,14 @@ class SharedJob(ConnectJob):
         with self._tagged_session() as session:
             self.results = compute_small(session, self._spec, self._works, self._servers, self._brokers, writes=True)
         return f"One Spark job has processed {len(self.results)} of {counted(len(self._works), 'small transaction')}."
+
+
+class FollowersJob(SharedJob):
+    """Computes the followers of a batch, and writes nothing."""
+
+    outputs: Mapping[SliceToken, Output] = MappingProxyType({})
+
+    def run(self) -> str:
+        with self._tagged_session() as session:
+            self.outputs = compute_followers(session, self._spec, self._works, self._servers, self._brokers)
+        return f"One Spark job has processed {len(self.outputs)} of the next {counted(len(self._works), 'replay')}."

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing, nullcontext
 from functools import partial
 from time import monotonic
@@ -31,9 +31,10 @@ from ratchet.ledger import requests
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Transaction
-from ratchet.ledger.work import clause
+from ratchet.ledger.work import SliceWork, clause
 from ratchet.logs import get_logger
 from ratchet.planning.begin_result import Begun, Skipped
+from ratchet.runs.batches import Compute, Outputs
 from ratchet.runs.lookahead import Lookahead
 from ratchet.runs.outcome import finish, own_commits
 from ratchet.runs.target import Promise, excuse_if_paused, has_work, next_wait
@@ -119,7 +120,11 @@ def _work_alone(task: JobOperator, context: Any, spec: Pipeline, attempt: int) -
         attempts = Attempts(context, ledger, spec, target, jobs, check_alive, session)
         try:
             with closing(SliceExecutor(attempts.process, limit, attempts.share_job)) as executor:
-                return _work(context, ledger, spec, executor, check_alive, attempt, shares_jobs=target.connect)
+
+                def compute(lead: Begun, works: Sequence[SliceWork]) -> Callable[[], Outputs]:
+                    return executor.start_after(lead, partial(attempts.compute, lead.claim, works))
+
+                return _work(context, ledger, spec, executor, check_alive, attempt, compute if target.connect else None)
         finally:
             if jobs:
                 task.on_kill()
@@ -132,8 +137,7 @@ def _work(
     executor: SliceExecutor,
     check_alive: Callable[[], None],
     attempt: int,
-    *,
-    shares_jobs: bool,
+    compute: Compute | None,
 ) -> BaseTrigger | None:
     from ratchet.source.kafka import Kafka
 
@@ -163,8 +167,8 @@ def _work(
     try:
         with withheld(spec), Kafka(kafka) as brokers:
             runner = runner_of(context, ledger, spec, brokers, kafka)
-            lookahead = Lookahead(executor.start, lambda: not (executor.has_failed or is_slot_wanted()), shares_jobs)
-            blocker = runner.work(process, connections.opener(spec), attempt, share_slot, lookahead)
+            lookahead = Lookahead(executor.start, lambda: not (executor.has_failed or is_slot_wanted()), bool(compute))
+            blocker = runner.work(process, connections.opener(spec), attempt, share_slot, lookahead, compute)
     except RatchetError as error:
         will_retry = is_retryable(error) and context["ti"].try_number <= context["ti"].max_tries
         request = None if will_retry else request_of(context, ledger, spec)

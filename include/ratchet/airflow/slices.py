@@ -7,12 +7,14 @@ from concurrent.futures import CancelledError, Future, ThreadPoolExecutor, as_co
 from contextvars import copy_context
 from functools import partial
 from itertools import count
+from typing import TypeVar
 
 from ratchet.errors import Fenced
 from ratchet.ledger.work import Claim
 from ratchet.logs import about, get_logger
 from ratchet.planning.begin_result import Begun
 
+T = TypeVar("T")
 GRACE_SECONDS = 5
 """Small jobs may finish after another has failed, because interrupting a job ends its warm Python workers."""
 
@@ -54,6 +56,11 @@ class SliceExecutor:
                     for part in begun.slices
                 ]
 
+    def start_after(self, begun: Begun, work: Callable[[], T]) -> Callable[[], T]:
+        """Queue a transaction's slices and then other work, and return the function that waits for the latter."""
+        self.start(begun)
+        return self._submit(work, None).result
+
     def process(self, begun: Begun) -> None:
         """Wait until all slices of a transaction have voted, or raise the first error among them."""
         self.start(begun)
@@ -71,10 +78,10 @@ class SliceExecutor:
         self._threads.shutdown(wait=False, cancel_futures=True)
         wait([each for futures in self._started.values() for each in futures if each.running()], GRACE_SECONDS)
 
-    def _submit(self, work: Callable[[], None], after: Future[None] | None) -> Future[None]:
+    def _submit(self, work: Callable[[], T], after: Future[None] | None) -> Future[T]:
         return self._threads.submit(copy_context().run, self._run, next(self._positions), work, after)
 
-    def _run(self, position: int, work: Callable[[], None], after: Future[None] | None) -> None:
+    def _run(self, position: int, work: Callable[[], T], after: Future[None] | None) -> T:
         if after:
             after.result()
         for failed, error in self._failed:
@@ -83,7 +90,7 @@ class SliceExecutor:
         if self._is_closed:
             raise CancelledError
         try:
-            work()
+            return work()
         except Fenced:
             raise
         except BaseException as error:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from sqlalchemy import Connection
 
 from ratchet.features.announcements.hooks import Announcements
 from ratchet.features.committers.committers import Committers
+from ratchet.features.corrections.batches.results import Computed
 from ratchet.features.corrections.commit import commit_revision, complete_erasures
 from ratchet.features.delivery.deliver import Open, no_connections
 from ratchet.features.delivery.direct import Logs
@@ -49,18 +52,19 @@ def commit(
     logs: Logs | None = None,
     *,
     may_lag: bool = False,
+    followers: Computed = (),
 ) -> Committed | kernel.Waits:
     """Commit a load or a revision, and deliver it to the destinations that `opens` opens.
 
     Unusable files of a direct sink abort the transaction, unless `logs` shows that Kafka has lost their records.
-    With `may_lag`, the lake copies of keyed sinks can be left behind.
+    With `may_lag`, the lake copies of keyed sinks can be left behind. `followers` are the rest of a replay's batch.
     """
     delivery = Delivery(spec, ledger, claim, opens, logs, may_lag=may_lag)
     return kernel.commit(
         ledger,
         spec,
         claim,
-        apply=commit_revision if claim.revision else kernel.commit_in_turn,
+        apply=partial(commit_revision, followers=followers) if claim.revision else kernel.commit_in_turn,
         hooks=commit_hooks(spec, delivery, is_revision=bool(claim.revision)),
         after=(delivery.sweep, build_indexes, complete_erasures),
     )

@@ -19,8 +19,9 @@ POSITION = _c.pipeline, _c.txid, PARTITION, _c.offset
 IS_ACKNOWLEDGED = exists().where(*(own == letter for own, letter in zip(_a, POSITION, strict=True)))
 
 
-def forget_loaded(conn: Connection, pipeline: str, txid: int) -> None:
+def forget_loaded(conn: Connection, pipeline: str, first: int, last: int) -> None:
     """Remove the acknowledgements of records that are no dead letters now, before a revision can reject them again."""
     d = dead_letter_deltas.c
-    same = d._pipeline == pipeline, d._txid == txid, d._partition == _a.partition, d._offset == _a.offset
-    conn.execute(delete(acknowledgements).where(_a.pipeline == pipeline, _a.txid == txid, ~exists().where(*same)))
+    same = d._pipeline == pipeline, d._txid == _a.txid, d._partition == _a.partition, d._offset == _a.offset
+    revised = _a.pipeline == pipeline, _a.txid.between(first, last)
+    conn.execute(delete(acknowledgements).where(*revised, ~exists().where(*same)))

@@ -47,14 +47,23 @@ def add(
     conn: Connection, pipeline: str, dates: Mapping[str, Dates], txid: int | None = None, revision: int | None = None
 ) -> None:
     """Record a change. Call this after numbering it for delivery."""
-    stored = {sink: None if days is None else sorted(map(date.isoformat, days)) for sink, days in dates.items()}
+    add_all(conn, pipeline, [(dates, txid, revision)])
+
+
+def add_all(
+    conn: Connection, pipeline: str, changes: Iterable[tuple[Mapping[str, Dates], int | None, int | None]]
+) -> None:
+    """Record the dates, txid and revision of several changes that are delivered together."""
     step = select(pipelines.c.step).where(pipelines.c.pipeline == pipeline).scalar_subquery()
     # A sink whose copy may lag has a row of its own, so that it does not hold up the others.
-    d = destinations.c
-    lagging = conn.scalars(select(d.sink).where(d.pipeline == pipeline, d.lags_until.is_not(None)).distinct())
-    separate = [{sink: stored.pop(sink)} for sink in lagging if sink in stored]
-    statement = insert(announcements).values(pipeline=pipeline, txid=txid, revision=revision, step=step)
-    conn.execute(statement, [{"dates": each} for each in (*separate, stored) if each or not separate])
+    d, rows = destinations.c, list[dict[str, object]]()
+    lagging = conn.scalars(select(d.sink).where(d.pipeline == pipeline, d.lags_until.is_not(None)).distinct()).all()
+    for dates, txid, revision in changes:
+        stored = {sink: None if days is None else sorted(map(date.isoformat, days)) for sink, days in dates.items()}
+        separate = [{sink: stored.pop(sink)} for sink in lagging if sink in stored]
+        parts = (each for each in (*separate, stored) if each or not separate)
+        rows += [{"dates": each, "txid": txid, "revision": revision} for each in parts]
+    conn.execute(insert(announcements).values(pipeline=pipeline, step=step), rows)
 
 
 def take(conn: Connection, pipeline: str, sender: str) -> list[Announcement]:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import (
     ColumnElement,
@@ -41,12 +41,34 @@ _TOLD_EVERY = 10_000
 _INSERT = insert(events)
 
 
+class Move(NamedTuple):
+    """What an event says."""
+
+    who: str
+    move: str
+    detail: dict[str, Any]
+
+
 def record(conn: Connection, row: Transaction, *, who: str, move: str, detail: dict[str, Any]) -> str:
     """Append one event of the transaction's `row` and return its hash; the caller holds that row's lock.
 
     A COMMITTED event also names the hash of the pipeline's commit before it, so that commits are a chain of their own.
     """
     return _append(conn, row.pipeline, row.txid, row.revision, row.epoch, who=who, move=move, detail=detail)
+
+
+def record_new(conn: Connection, revisions: Sequence[tuple[Transaction, Sequence[Move]]]) -> None:
+    """Append all events of revisions that have none yet. The caller holds the commit lock."""
+    first, new = revisions[0][0], list[dict[str, Any]]()
+    before = _before(conn, first.pipeline, first.txid, first.revision)
+    commit = before.commit
+    for row, moves in revisions:
+        of, previous = (row.pipeline, row.txid, row.revision, row.epoch), None
+        for seq, move in enumerate(moves, 1):
+            new.append(_event(of, seq, before.at, move, previous, commit))
+            previous = new[-1]["hash"]
+            commit = previous if move.move == "COMMITTED" else commit
+    conn.execute(_INSERT, new)
 
 
 def record_migration(conn: Connection, pipeline: str, *, who: str, detail: dict[str, Any]) -> str:
@@ -66,23 +88,30 @@ def _append(
     detail: dict[str, Any],
 ) -> str:
     before = _before(conn, pipeline, txid, revision)
-    if move == "COMMITTED":
-        detail = {**detail, "previous_commit": before.commit or ""}
+    of, seq = (pipeline, txid, revision, epoch), (before.seq or 0) + 1
+    event = _event(of, seq, before.at, Move(who, move, detail), before.hash, before.commit)
+    conn.execute(_INSERT, event)
+    return event["hash"]
+
+
+def _event(
+    of: tuple[str, int, int, int], seq: int, at: datetime, move: Move, previous: str | None, commit: str | None
+) -> dict[str, Any]:
+    """Build an event from the hashes of the one before it, and of the pipeline's last commit."""
+    pipeline, txid, revision, epoch = of
     event: dict[str, Any] = {
         "pipeline": pipeline,
         "txid": txid,
         "revision": revision,
-        "seq": (before.seq or 0) + 1,
-        "at": before.at,
-        "who": who,
-        "move": move,
+        "seq": seq,
+        "at": at,
+        "who": move.who,
+        "move": str(move.move),
         "epoch": epoch,
-        "detail": detail,
-        "previous_hash": before.hash or "",
+        "detail": {**move.detail, "previous_commit": commit or ""} if move.move == "COMMITTED" else move.detail,
+        "previous_hash": previous or "",
     }
-    event["hash"] = hash_of(event)
-    conn.execute(_INSERT, event)
-    return event["hash"]
+    return event | {"hash": hash_of(event)}
 
 
 def last_commit(conn: Connection, pipeline: str) -> Event | None:

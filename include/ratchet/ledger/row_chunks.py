@@ -45,7 +45,7 @@ def store(
     chunk: Chunk,
 ) -> ChunkSum:
     """Insert a chunk in a writer's transaction. Raises psycopg's errors."""
-    bounds, stored = json.dumps([[r.partition, r.from_offset, r.until_offset] for r in ranges]), _sum(chunk)
+    bounds, stored = json.dumps([[r.partition, r.from_offset, r.until_offset] for r in ranges]), sum_of(chunk)
     measures = chunk.measures and list(chunk.measures)
     values = token.pipeline, token.txid, writer, number, sink, token.revision, bounds, measures, *stored, chunk.data
     _driver(conn).execute(_INSERT, values)
@@ -109,6 +109,11 @@ def discard(conn: Connection, pipeline: str, first: int, last: int, *, except_si
     _delete(conn, pipeline, _c.txid.between(first, last), _c.sink.not_in(except_sinks))
 
 
+def discard_sinks(conn: Connection, pipeline: str, first: int, last: int, sinks: Collection[str]) -> None:
+    """Delete these sinks' chunks of transactions that are being replayed."""
+    _delete(conn, pipeline, _c.txid.between(first, last), _c.sink.in_(sinks))
+
+
 def _delete(conn: Connection, pipeline: str, *conditions: ColumnElement[bool]) -> None:
     conn.execute(row_chunks.delete().where(_c.pipeline == pipeline, *conditions))
 
@@ -120,7 +125,7 @@ def _driver(conn: Connection) -> psycopg.Connection[Any]:
     return driver_of(conn)
 
 
-def _sum(chunk: Chunk) -> ChunkSum:
+def sum_of(chunk: Chunk) -> ChunkSum:
     return ChunkSum(chunk.rows, crc32(chunk.data))
 
 

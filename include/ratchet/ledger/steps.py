@@ -37,20 +37,20 @@ ABANDONED_UNTIL = "abandoned_until"
 _RELEASED = destinations.c.restart.concat({"holds_retention": False})
 
 
-def record(conn: Connection, row: Transaction) -> bool:
-    """Number the commit of a transaction or revision, where its pipeline has destinations; the caller has the lock.
+def record(conn: Connection, *rows: Transaction) -> bool:
+    """Number the commits of transactions or revisions, where their pipeline has destinations; the caller has the lock.
 
     It is part of the decision: of a commit that has no number no destination would ever hear. Whether there are any the
     ledger says, as the process that commits may have another spec. Returns whether there are.
     """
-    step = _next_step(conn, row.pipeline).scalar_one_or_none()
-    if step is not None:
-        conn.execute(
-            insert(steps).values(
-                pipeline=row.pipeline, step=step, token=new_token(), txid=row.txid, revision=row.revision
-            )
-        )
-    return step is not None
+    last = _next_steps(conn, rows[0].pipeline, len(rows)).scalar_one_or_none()
+    if last is not None:
+        values = [
+            {"pipeline": row.pipeline, "step": step, "token": new_token(), "txid": row.txid, "revision": row.revision}
+            for step, row in enumerate(rows, last - len(rows) + 1)
+        ]
+        conn.execute(insert(steps), values)
+    return last is not None
 
 
 def record_erasure(conn: Connection, pipeline: str, txid: int, sinks: Sequence[str]) -> StepRow:
@@ -59,16 +59,16 @@ def record_erasure(conn: Connection, pipeline: str, txid: int, sinks: Sequence[s
     `txid` is the transaction that an Append has erased rows of, or the last committed one for an erasure by key. The
     negative revision identifies the step's key log, and matches no commit.
     """
-    step = _next_step(conn, pipeline).scalar_one()
+    step = _next_steps(conn, pipeline, 1).scalar_one()
     values = {"step": step, "token": new_token(), "txid": txid, "revision": -step, "erased_from": list(sinks)}
     return StepRow.one(conn.execute(insert(steps).values(pipeline=pipeline, **values).returning(steps)))
 
 
 @Prebuilt
-def _next_step(pipeline: Param) -> Executable:
+def _next_steps(pipeline: Param, count: Param) -> Executable:
     # Also where all are detached: the one that is attached again has to know what it has missed.
     mine = exists().where(destinations.c.pipeline == pipeline)
-    numbered = update(pipelines).where(pipelines.c.pipeline == pipeline, mine).values(step=pipelines.c.step + 1)
+    numbered = update(pipelines).where(pipelines.c.pipeline == pipeline, mine).values(step=pipelines.c.step + count)
     return numbered.returning(pipelines.c.step)
 
 

@@ -43,7 +43,7 @@ def judge(ledger: Ledger, spec: Pipeline, row: Transaction) -> None:
         erased = record_erasures.count(conn, spec.name, row.txid) if row.revision else 0
         skipping = frozenset(for_transaction(conn, spec, row.txid))
         prepared = replace(_prepared(conn, spec, row), erased=erased, skipping=skipping)
-        said = {gate.title: _ask(conn, cast(Gate, gate), prepared) for gate in spec.gates}
+        said = ask_all(conn, spec, prepared)
     noes = [f"gate {name!r}: {numbers['why']}" for name, numbers in said.items() if not numbers["yes"]]
     with ledger.begin() as conn:
         now = read_transaction(conn, row.pipeline, row.txid, row.revision, lock=True)
@@ -58,6 +58,11 @@ def judge(ledger: Ledger, spec: Pipeline, row: Transaction) -> None:
             history.record(conn, now, who=row.run_id, move="verdict", detail={"gates": said})
     if noes:
         raise Refused(f"{row.pipeline}: {row} is aborted: {'; '.join(noes)}")
+
+
+def ask_all(conn: Connection, spec: Pipeline, prepared: Prepared) -> dict[str, Answer]:
+    """Return each gate's answer by its title."""
+    return {gate.title: _ask(conn, cast(Gate, gate), prepared) for gate in spec.gates}
 
 
 def _ask(conn: Connection, gate: Gate, prepared: Prepared) -> Answer:

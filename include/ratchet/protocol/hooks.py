@@ -5,7 +5,7 @@ A feature overrides the methods that it needs. The kernel calls each method on a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -120,6 +120,11 @@ class CommitHook:
 
     def record(self, commit: Commit) -> None:
         """Store more about the commit. The ledger has it as COMMITTED with its event, but `commit.row` is unchanged."""
+
+    def record_followers(self, commits: Sequence[Commit]) -> None:
+        """Like `record`, for the further replays of a batch. The other methods see only its first one."""
+        for commit in commits:
+            self.record(commit)
 
     def deliver(self) -> list[str]:
         """Send the committed rows that a destination lacks, without the lock. Return a summary for each."""

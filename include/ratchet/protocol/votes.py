@@ -404,14 +404,19 @@ def _overlap(
 
 def _write_vote(conn: Connection, row: Transaction, token: SliceToken, vote: Vote) -> None:
     written = _store_vote(
-        conn, token.pipeline, token.txid, token.epoch, token.slice, token.try_number, values=_vote_columns(vote)
+        conn, token.pipeline, token.txid, token.epoch, token.slice, token.try_number, values=columns_of(vote)
     )
     if written.rowcount != 1:
         raise Fenced(f"{token.pipeline}: {token}: a newer attempt has taken over the slice")
+    history.record(conn, row, who=vote.application_id, move="vote", detail=detail_of(token, vote))
+
+
+def detail_of(token: SliceToken, vote: Vote) -> dict[str, Any]:
+    """Return what the history stores of a vote."""
     sinks = {name: {"rows": s.rows, "checksum": str(s.checksum)} for name, s in vote.sinks.items()}
     said = {"slice": token.slice, "try": token.try_number, "records": vote.records, "sinks": sinks}
     warnings = {"warnings": list(vote.warnings)} if vote.warnings else {}
-    history.record(conn, row, who=vote.application_id, move="vote", detail=said | warnings)
+    return said | warnings
 
 
 @Prebuilt
@@ -430,7 +435,8 @@ def _store_vote(pipeline: Param, txid: Param, epoch: Param, number: Param, try_n
     )
 
 
-def _vote_columns(vote: Vote) -> dict[str, Any]:
+def columns_of(vote: Vote) -> dict[str, Any]:
+    """Return the values that a vote sets in its slice's row."""
     return {
         "records": vote.records,
         "dead_letters": vote.dead_letters,
@@ -453,5 +459,5 @@ def _vote_columns(vote: Vote) -> dict[str, Any]:
 
 
 def _is_same(current: SliceRow, token: SliceToken, vote: Vote) -> bool:
-    said = _vote_columns(vote)
+    said = columns_of(vote)
     return current.try_number == token.try_number and current.sinks == said["sinks"]

@@ -52,7 +52,8 @@ def attribute(
     """
     if request and request.kind == "queue":
         revisions = [row for row in revisions if row.run_id == request.run_id]
-    shared = _shared(conn, spec, revisions, request) if request else set[int]()
+    txids = {row.txid for row in revisions}
+    shared = shared_txids(conn, spec, sorted(txids), request) if request else set[int]()
     own = [row for row in revisions if row.txid not in shared or (request and row.run_id == request.run_id)]
     own_keys = {(row.txid, row.revision) for row in own}
     parts: dict[str, list[tuple[int, RowChanges]]] = {}
@@ -61,6 +62,8 @@ def attribute(
         by_sink = combined_changes(spec, [row])
         event_dates = {day for c in by_sink.values() if c.column and c.column.is_event_time for day in c.dates}
         for sink, whole in by_sink.items():
+            if whole.counted_with in txids:
+                continue
             part = _of_own_dates(whole, request, event_dates) if request and row.txid in shared else whole
             if part is None and (row.txid, row.revision) not in own_keys:
                 omitted.setdefault(sink, set()).add(row.txid)
@@ -84,11 +87,11 @@ def attribute(
     return Attribution(revisions=own, changes=changes, lower_bounds=frozenset(lower_bounds), remarks=remarks)
 
 
-def _shared(conn: Connection, spec: Pipeline, revisions: Sequence[Transaction], request: Request) -> set[int]:
+def shared_txids(conn: Connection, spec: Pipeline, txids: Sequence[int], request: Request) -> set[int]:
     """Select the transactions whose replay may have served other runs of the request's Backfill too."""
     if request.selected is None or request.selected == request.needed:
         return set()
-    return partly_selected(conn, spec, sorted({row.txid for row in revisions}), request.needed)
+    return partly_selected(conn, spec, txids, request.needed)
 
 
 def _of_own_dates(changes: RowChanges, request: Request, event_dates: Set[date]) -> RowChanges | None:

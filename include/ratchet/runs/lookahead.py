@@ -37,13 +37,13 @@ class Lookahead:
 
         Faulty code usually fails at once, so the window opens gradually.
         """
-        if self._can_share(spec) and all(map(_is_small_replay, (current, *ahead))):
+        if self._can_share(spec) and all(map(is_small_replay, (current, *ahead))):
             window, small = min(commits + 1, SMALL_AHEAD), list[Begun]()
             if len(ahead) > window // 3:
                 return
             while len(ahead) < window and self.is_open() and (following := claim()):
                 ahead.append(following)
-                if not _is_small_replay(following):
+                if not is_small_replay(following):
                     self.start(*small)
                     self.start(following)
                     return
@@ -63,7 +63,7 @@ class Lookahead:
         return len(ahead) < min(commits + 1, spec.max_in_flight - 1) and records < LARGE_RECORDS and self.is_open()
 
 
-def _is_small_replay(begun: Begun) -> bool:
+def is_small_replay(begun: Begun) -> bool:
     return begun.claim.revision > 0 and len(begun.slices) == 1 and len(begun.slices[0]) <= SMALL_OFFSETS
 
 

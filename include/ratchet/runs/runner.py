@@ -17,6 +17,7 @@ from sqlalchemy import func
 from ratchet.errors import Fenced, IllegalMove, RatchetError, Refused
 from ratchet.features.commits import commit, move_on
 from ratchet.features.corrections import replays
+from ratchet.features.corrections.batches.results import Computed
 from ratchet.features.delivery.deliver import Open
 from ratchet.features.kept import offline
 from ratchet.features.times.time_ranges import check_dated
@@ -38,6 +39,7 @@ from ratchet.protocol.claims import IsActive
 from ratchet.protocol.hooks import Committed
 from ratchet.protocol.plan import MOST_OFFSETS, end_of_interval
 from ratchet.runs import creation, target, unloaded
+from ratchet.runs.batches import Batches, Compute
 from ratchet.runs.lookahead import Lookahead, is_safe
 from ratchet.runs.lost_stages import was_lost
 from ratchet.runs.progress import progress_of
@@ -158,11 +160,13 @@ class Runner:
         attempt: int = 1,
         between: Callable[[], None] = lambda: None,
         lookahead: Lookahead | None = None,
+        compute: Compute | None = None,
     ) -> Transaction | Skipped | None:
         """Process and commit the request's transactions in turn, and call `between` after each.
 
         With `lookahead`, the next transactions are started before each commit, and `between` is called only if none
-        was. Claims and commits always happen in the calling thread, in the same order.
+        was. Claims and commits always happen in the calling thread, in the same order. With `compute`, small replays
+        are committed in batches.
 
         Returns what to wait for before calling again, which is another run's transaction or the open Kafka transactions
         that a Skipped describes. Returns None if nothing more can be done.
@@ -175,7 +179,7 @@ class Runner:
             requests.change(conn, request, attempt=func.greatest(schema.requests.c.attempt, attempt))
             lookahead = lookahead if lookahead and is_safe(conn, self.spec) else None
         idle_rounds, commits, ahead = 0, 0, list[Begun]()
-        probed_at = monotonic()
+        probed_at, batches = monotonic(), Batches(self.ledger, self.spec, request, compute)
         reread: Request | None = None
         while idle_rounds < _MAX_IDLE_ROUNDS:
             idle_rounds += 1
@@ -191,12 +195,12 @@ class Runner:
             begun = ahead.pop(0) if ahead else self._claim_next(request)
             if isinstance(begun, Begun):
                 try:
+                    batches.start(begun)
                     process(begun)
                     if lookahead:
-                        lookahead.fill(
-                            self.spec, begun, ahead, commits, partial(self._claim_ahead, request, begun, ahead)
-                        )
-                    reread = self._commit(request, begun.claim, opens, commits)
+                        claim = partial(self._claim_ahead, request, begun, ahead, batches)
+                        lookahead.fill(self.spec, begun, ahead, commits, claim)
+                    reread = self._commit(request, begun.claim, batches.finish(begun), opens, commits)
                 except (Fenced, Refused) as error:
                     # An overlapping attempt of this task shares its claims.
                     if isinstance(error, Refused) and not was_lost(self.ledger, begun.claim):
@@ -269,7 +273,10 @@ class Runner:
         options = replace(self.options, for_request=True, busy=busy)
         return self._begin(end, options, drains=request.is_load)
 
-    def _claim_ahead(self, request: Request, current: Begun, ahead: list[Begun]) -> Begun | None:
+    def _claim_ahead(self, request: Request, current: Begun, ahead: list[Begun], batches: Batches) -> Begun | None:
+        if batches.start(ahead[-1] if ahead else current):
+            # The next queued replay is its follower.
+            return None
         try:
             begun = self._claim_next(request, tuple(each.claim for each in (current, *ahead)))
         except Fenced:
@@ -345,24 +352,25 @@ class Runner:
             return progress.pending == (claim.txid,) and not progress.is_loading
         return not progress.pending and request.is_loaded(claim.txid)
 
-    def _commit(self, request: Request, claim: Claim, opens: Open, commits: int) -> Request | None:
+    def _commit(self, request: Request, claim: Claim, followers: Computed, opens: Open, commits: int) -> Request | None:
         """Commit and end a claim. Returns the stored request if there was a database transaction to read it in.
 
         Lake copies may lag, because the run's commit task delivers the rest.
         """
         log, started = get_logger(), monotonic()
-        outcome = commit(self.ledger, self.spec, claim, opens, partial(self.kafka_offsets, None), may_lag=True)
+        logs = partial(self.kafka_offsets, None)
+        outcome = commit(self.ledger, self.spec, claim, opens, logs, may_lag=True, followers=followers)
         log.info(outcome.message)
         if not isinstance(outcome, Committed):
             return None
         log.info(f"The commit and any deliveries took {monotonic() - started:.2f} s.")
-        if claim.revision and (commits + 1) % _SUMMARIZE_COMMITS == 0:
+        if followers or (claim.revision and (commits + 1) % _SUMMARIZE_COMMITS == 0):
             summaries.summarize(self.ledger, self.spec)
         with self.ledger.begin() as conn:
             row = read_transaction(conn, claim.pipeline, claim.txid, claim.revision, lock=True)
             if row.claim == claim.number and not row.claim_ended:
                 claims.end(conn, self.spec, row, who=str(self.run), why="the run has finished it")
-            if claim.revision and commits % (len(request.txids) // _PROGRESS_LINES + 1) == 0:
+            if followers or (claim.revision and commits % (len(request.txids) // _PROGRESS_LINES + 1) == 0):
                 queued = replays.count_queued(conn, self.spec.name, request.txids)
                 log.info(f"Replays not started yet: {queued:,} of {len(request.txids):,}.")
             return requests.of_run(conn, self.spec.name, self.run)

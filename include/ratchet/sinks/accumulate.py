@@ -277,7 +277,7 @@ class Accumulate(Keyed, frozen=True):
         return getattr(func, part if part in ("min", "max") else "sum")(measure)
 
     def replace(self, conn: Connection, of: Delta, head: int) -> Touched:
-        subtotals.discard(conn, self.delta, of.txid, of.txid)
+        subtotals.discard(conn, self.delta, of.txid, of.last_txid)
         return super().replace(conn, of, head)
 
     def merge(self, conn: Connection, after: int, until: int) -> int:

@@ -72,6 +72,22 @@ class Kept(Sink, frozen=True):
         delta.check_count(of, self, measuring.write(conn, copying, of.measurement))
         return taken
 
+    def replace_followers(self, conn: Connection, of: Delta) -> dict[int, Applied]:
+        """Exchange the rows of a batch's followers, and return their results by txid."""
+        assert of.followers is not None, "only a batch has followers"
+        table, staged = self.rows_table, of.followers.staged
+        deletion = delete(table).where(table.c._txid.between(of.txid + 1, of.last_txid), *self.mine(table, of.pipeline))
+        with by_index(conn):
+            _, old = measuring.write_by_txid(conn, deletion, of.measurement)
+        copying = insert(table).from_select(staged.c.keys(), select(staged))
+        count, new = measuring.write_by_txid(conn, copying, of.measurement)
+        delta.check_followers(of, self, count)
+        results = {txid: self.noted(of.of_follower(txid)) for txid in of.followers.rows}
+        if of.measurement:
+            for txid, result in results.items():
+                result |= of.measurement.compare(old.get(txid, {}), new.get(txid, {})).to_applied()
+        return results
+
     def _give_way(self, conn: Connection, of: Delta) -> Taken | None:
         """Delete the older rows that a revision replaces."""
         if of.release is not None:

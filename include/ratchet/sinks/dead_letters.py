@@ -80,7 +80,7 @@ class DeadLetters(Kept, frozen=True):
 
     def _give_way(self, conn: Connection, of: Delta) -> Taken | None:
         """Of a release, those that it has read; what they were is noted, since their transaction's votes name them."""
-        acknowledgements.forget_loaded(conn, of.pipeline, of.txid)
+        acknowledgements.forget_loaded(conn, of.pipeline, of.txid, of.txid)
         if of.release is None:
             return super()._give_way(conn, of)
         which = letters.taken(of.pipeline, of.txid, of.release.errors)

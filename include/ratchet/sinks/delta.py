@@ -51,6 +51,11 @@ def having(sink: Sink, key: Mapping[str, str]) -> list[ColumnElement[bool]]:
     return [sa.column(name) == sa.cast(sa.literal(value), types[name]) for name, value in key.items()]
 
 
+def has_txid(rows: Table, of: Delta) -> ColumnElement[bool]:
+    """Return the condition that a row is of the delta's transaction, or of one of its followers."""
+    return rows.c._txid.between(of.txid, of.last_txid) if of.followers else rows.c._txid == of.txid
+
+
 def is_among(records: RecordSet) -> ColumnElement[bool]:
     """Return the condition that a row comes from one of the records."""
     return _has_offsets({partition: records.runs(partition) for partition in records.offsets})
@@ -80,6 +85,12 @@ def check_count(of: Delta, sink: Sink, count: int) -> int:
             f"records {of.rows.count:,}"
         )
     return count
+
+
+def check_followers(of: Delta, sink: Sink, count: int) -> None:
+    """Raise StageMismatch if the number of rows that were stored for a batch's followers differs from their votes."""
+    if count != (voted := sum(of.followers.rows.values()) if of.followers else 0):
+        raise StageMismatch(f"{of.pipeline}: {sink.name}: stored {count:,} of {counted(voted, 'row')} of a batch")
 
 
 def count_rows(conn: Connection, sink: Sink, txids: Sequence[int], writers: Sequence[int]) -> int:

@@ -6,6 +6,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from functools import cache, partial
+from itertools import groupby
 from typing import Any, ClassVar, Self
 
 import sqlalchemy as sa
@@ -290,6 +291,8 @@ class Keyed(Sink, frozen=True):
         touched = temporary(conn, self._named("touched"), [self.target.c[k] for k in self.key_names])
         into, columns = self.delta, [c.name for c in self.stored]
         versions = [delta.select_rows(of.rows, self, *self.key_names), *self._also_touched(of)]
+        if of.followers:
+            versions.append(select(*of.followers.staged.c[*self.key_names]))
         is_checked = False
         if of.replaced is not None and of.committed is not None and self.has_positions:
             self._check_before(conn, of, of.committed)
@@ -297,7 +300,7 @@ class Keyed(Sink, frozen=True):
         if of.release is None:
             older = select(*into.c[*self.key_names]).where(*self._is_replaced(of))
             if of.awaited_as is not None:
-                exchanged.note(conn, of.pipeline, self.table, (of.txid, of.awaited_as), older)
+                exchanged.note(conn, of.pipeline, self.table, (None, of.awaited_as), older.add_columns(into.c._txid))
             versions.append(older)
         elif of.release.before is not None:
             self._check_before(conn, of, of.release.before)
@@ -308,7 +311,8 @@ class Keyed(Sink, frozen=True):
         count_rows(conn, touched)
         fingerprint = self._start_fingerprint(conn, of)
         previous = None
-        if of.has_totals and (is_checked or not (of.committed and self._delta_faults(conn, of.pipeline, of.committed))):
+        replaced = [*filter(None, [of.committed]), *(of.followers.committed if of.followers else ())]
+        if of.has_totals and (is_checked or not self._delta_faults(conn, of.pipeline, *replaced)):
             previous = self._folded(conn, of, "previous", search, touched, head)
         if of.release is None:
             conn.execute(delete(into).where(*self._is_replaced(of)))
@@ -316,11 +320,19 @@ class Keyed(Sink, frozen=True):
         kept = {writer: rows for writer, rows in conn.execute(by_writer)} if self._is_in_place(of) else {}
         copying = insert(into).from_select(columns, delta.select_rows(of.rows, self, *columns))
         delta.check_count(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
+        if of.followers:
+            copying = insert(into).from_select(of.followers.staged.c.keys(), select(of.followers.staged))
+            delta.check_followers(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
         self._check_delta(conn, of)
         folded = self._folded(conn, of, "folded", search, touched, head)
         if of.measurement:
             of.measurement.predict(conn, touched, folded, self.living(folded))
         return Touched(touched, folded, head, search, previous, fingerprint(), kept)
+
+    def note_followers(self, conn: Connection, of: Delta) -> dict[int, Applied]:
+        """Return the results of a batch's followers by txid, after `replace`."""
+        found = self._fingerprints(conn, range(of.txid + 1, of.last_txid + 1), self.written, fingerprints.VERSION)
+        return {txid: self._noted(of.of_follower(txid), fingerprint) for txid, fingerprint in found.items()}
 
     def _is_in_place(self, of: Delta) -> bool:
         return of.replaced is not None and self.revises_in_place
@@ -328,7 +340,7 @@ class Keyed(Sink, frozen=True):
     def _is_replaced(self, of: Delta) -> list[sa.ColumnElement[bool]]:
         """Return the conditions for the rows of the delta table that a replay or an erasure removes."""
         selected = [delta.is_among(of.replaced)] if of.replaced is not None and self.revises_in_place else []
-        return [self.delta.c._txid == of.txid, *selected]
+        return [delta.has_txid(self.delta, of), *selected]
 
     def _start_fingerprint(self, conn: Connection, of: Delta) -> Callable[[], int | None]:
         """Hash a large replay's staged rows on a second connection. The returned function waits for the result."""
@@ -604,14 +616,18 @@ class Keyed(Sink, frozen=True):
         """Hold the deltas of transactions that have written the same columns against what was committed."""
         if not held:
             return
-        of = sa.cast([one.txid for one in held], ARRAY(sa.BigInteger))
-        # No declared column begins with _, so none is taken for this one.
-        txid = func.unnest(of).column_valued("_of")
-        found = dict(map(tuple, conn.execute(select(txid, self._fingerprint_of(txid, *self._hashed_with(held[0]))))))
+        found = self._fingerprints(conn, [one.txid for one in held], *self._hashed_with(held[0]))
         erased = erasures.fingerprint_losses(conn, pipeline, self.table, {one.txid: one.revision for one in held})
         for one in held:
             if _modulo(int(found[one.txid]) + erased.get(one.txid, 0)) != (one.applied or {}).get("fingerprint"):
                 faults.add(f"{self.name}: the delta of transaction {one.txid} is not the one that was committed")
+
+    def _fingerprints(
+        self, conn: Connection, txids: Iterable[int], columns: Sequence[Column], version: int
+    ) -> dict[int, int]:
+        # No declared column begins with _, so none is taken for this one.
+        txid = func.unnest(sa.cast(list(txids), ARRAY(sa.BigInteger))).column_valued("_of")
+        return dict(map(tuple, conn.execute(select(txid, self._fingerprint_of(txid, columns, version)))))
 
     def _check_before(self, conn: Connection, of: Delta, before: Voted) -> None:
         """StageMismatch where a delta is not as it was committed: by what it folds to together with a release's rows
@@ -623,11 +639,12 @@ class Keyed(Sink, frozen=True):
                 f"`ratchet verify {of.pipeline}` for details."
             )
 
-    def _delta_faults(self, conn: Connection, pipeline: str, committed: Voted) -> Sequence[str]:
+    def _delta_faults(self, conn: Connection, pipeline: str, *committed: Voted) -> Sequence[str]:
         faults = Faults()
         # Of when the sink was of another kind there is nothing.
-        if "fingerprint" in (committed.applied or {}):
-            self._check_deltas(conn, pipeline, [committed], faults)
+        hashed = (each for each in committed if "fingerprint" in (each.applied or {}))
+        for _, alike in groupby(hashed, self._hashed_with):
+            self._check_deltas(conn, pipeline, list(alike), faults)
         return faults.lines
 
     def _fold_up_to(

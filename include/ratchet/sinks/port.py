@@ -114,6 +114,17 @@ class Release:
     """The encoded positions of the dead letters, if an append-only sink has older rows with other columns."""
 
 
+@dataclass(frozen=True, kw_only=True)
+class Followers:
+    """The replays of the next transactions, which are committed together with a delta."""
+
+    staged: Table
+    rows: Mapping[int, int]
+    """The number of staged rows for each of the consecutive txids."""
+    committed: tuple[Voted, ...]
+    """The results that they replace, if the sink has totals."""
+
+
 @dataclass(frozen=True)
 class Delta:
     """What one transaction contributes to one sink, as its commit folds it; `rows` says where that stands."""
@@ -148,6 +159,16 @@ class Delta:
     """The offset of a truncation of the source table that this commit applies."""
     replaced: RecordSet | None = None
     """The records whose rows a partial revision replaces."""
+    followers: Followers | None = None
+
+    @property
+    def last_txid(self) -> int:
+        return max(self.followers.rows) if self.followers else self.txid
+
+    def of_follower(self, txid: int) -> Delta:
+        """Return what `Sink.noted` needs to know of a follower."""
+        assert self.followers is not None, "only a batch has followers"
+        return replace(self, txid=txid, rows=Rows(self.rows.relation, txid, (), self.followers.rows[txid]))
 
 
 @dataclass(frozen=True)

@@ -280,7 +280,11 @@ class Upsert(Keyed, frozen=True):
         # Only these rows can bring a key into two partitions. The others were checked when they were committed.
         moved = self._changed_positions(conn, of)
         left = super().replace(conn, of, head)
-        self._check_earlier(conn, of, left.search, select(moved).where(moved.c._is_new).subquery("added"))
+        added = select(moved).where(moved.c._is_new).subquery("added")
+        if of.followers and conn.scalar(select(sa.exists(moved))):
+            # A removed deletion may have separated an earlier row from one that a follower leaves as it is.
+            added = self._mine(of)
+        self._check_earlier(conn, of, left.search, added)
         return _Moved(**vars(left), positions=moved)
 
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
@@ -293,6 +297,8 @@ class Upsert(Keyed, frozen=True):
         make_room(conn)
         names = [*self.key_names, *(column.name for column in (*POSITION, DELETED))]
         versions = [delta.select_rows(of.rows, self, *names).add_columns(sa.true().label("_is_new"))]
+        if of.followers:
+            versions.append(select(*of.followers.staged.c[*names], sa.true()))
         if of.release is None:
             versions.append(select(*self.delta.c[*names], sa.false()).where(*self._is_replaced(of)))
         rows = sa.union_all(*versions).subquery("versions")
@@ -325,7 +331,7 @@ class Upsert(Keyed, frozen=True):
     def _mine(self, of: Delta, *conditions: sa.ColumnElement[bool]) -> CTE:
         """A transaction's rows: for the first row of a result PostgreSQL would else go through all keys there are."""
         rows = select(*self.delta.c[*self.key_names], self.delta.c._partition)
-        return rows.where(self.delta.c._txid == of.txid, *conditions).cte("mine").prefix_with("MATERIALIZED")
+        return rows.where(delta.has_txid(self.delta, of), *conditions).cte("mine").prefix_with("MATERIALIZED")
 
     def _check_folded(self, conn: Connection, of: Delta, living: int, changed: int) -> None:
         if self.order is None and living != changed:
@@ -367,8 +373,8 @@ class Upsert(Keyed, frozen=True):
         deltas, txid = self.delta, txid_of_key(self.delta)
         last = head if of.until is None else min(head, of.until - 1)
         for same_key in search.matches(wanted):
-            before = self._last(same_key, txid.between(of.since, of.txid))
-            following = select(deltas).where(same_key, txid.between(of.txid + 1, last))
+            before = self._last(same_key, txid.between(of.since, of.last_txid))
+            following = select(deltas).where(same_key, txid.between(of.last_txid + 1, last))
             following = following.order_by(txid).limit(1).lateral()
             is_other = and_(~before.c._deleted, before.c._partition != following.c._partition)
             joined = wanted.join(before, sa.true()).join(following, is_other)
@@ -384,7 +390,7 @@ class Upsert(Keyed, frozen=True):
         is_key = [deltas.c[name].is_not_distinct_from(value) for name, value in zip(self.key_names, key, strict=True)]
         latest = (
             select(deltas.c._partition, deltas.c._offset)
-            .where(deltas.c._txid.between(of.since, until or of.txid), *is_key)
+            .where(deltas.c._txid.between(of.since, until or of.last_txid), *is_key)
             .order_by(deltas.c._partition, deltas.c._txid.desc(), deltas.c._offset.desc())
             .limit(2)
         )

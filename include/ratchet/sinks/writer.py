@@ -80,12 +80,17 @@ class Into:
 
     @classmethod
     def of(cls, spec: Pipeline, ledger_url: str, work: SliceWork, stagings: Mapping[str, Staging]) -> Into:
-        options = spec.private, stagings, bool(spec.keep_deltas or spec.keep_records or work.kept)
+        options = spec.private, stagings, keeps_chunks(spec, work)
         return cls(ledger_url, work.token, work.ranges, work.relations, work.source, *options)
 
     def __repr__(self) -> str:
         # The URL holds a password, and Spark may print a plan.
         return f"Into({self.token}, {', '.join('.'.join(relation) for relation in self.relations.values())})"
+
+
+def keeps_chunks(spec: Pipeline, work: SliceWork) -> bool:
+    """Whether keyed sinks store the rows of single records."""
+    return bool(spec.keep_deltas or spec.keep_records or work.kept)
 
 
 @dataclass(frozen=True)
@@ -305,23 +310,12 @@ class Writer:
 
     def _copy(self, sink: Sink, batches: Iterable[pa.RecordBatch], rows: int) -> None:
         """Send batches, of so many rows together, in one COPY; at least one."""
-        wired = (wire_batch(batch, sink.written) for batch in batches)
-        first = next(wired)
-        columns = sql.SQL(", ").join(map(sql.Identifier, first.schema.names))
-        relation = sql.Identifier(*self._into.relations[sink.name])
-        statement = sql.SQL("copy {} ({}) from stdin (format binary)").format(relation, columns)
         assert self._conn is not None, "rows are on their way"
-        with driver_of(self._conn).cursor() as cursor:
-            with cursor.copy(statement) as copy:
-                copy.write(COPY_BEGINS)
-                for batch in chain([first], wired):
-                    copy.write(encode_batch(batch, sink.written))
-                copy.write(COPY_ENDS)
-            if cursor.rowcount != rows:
-                raise WritingFailed(
-                    f"{self._where}: sink {sink.name!r}: PostgreSQL stored {cursor.rowcount:,} of "
-                    f"{counted(rows, 'row')}. Remove the trigger that discards rows from the table."
-                )
+        if (stored := copy_rows(self._conn, self._into.relations[sink.name], sink, batches)) != rows:
+            raise WritingFailed(
+                f"{self._where}: sink {sink.name!r}: PostgreSQL stored {stored:,} of "
+                f"{counted(rows, 'row')}. Remove the trigger that discards rows from the table."
+            )
 
     def _connect(self) -> None:
         """Begin the one database transaction, when there are rows."""
@@ -364,6 +358,21 @@ class Writer:
                 f"{self._where}: the ledger did not respond while rows were written: "
                 f"{clause(postgres_said(error, private=self._into.private))}. The slice can be retried."
             ) from error
+
+
+def copy_rows(conn: Connection, relation: Relation, sink: Sink, batches: Iterable[pa.RecordBatch]) -> int:
+    """Send at least one batch in one COPY, and return the number of stored rows. Raises psycopg's errors."""
+    wired = (wire_batch(batch, sink.written) for batch in batches)
+    first = next(wired)
+    columns = sql.SQL(", ").join(map(sql.Identifier, first.schema.names))
+    statement = sql.SQL("copy {} ({}) from stdin (format binary)").format(sql.Identifier(*relation), columns)
+    with driver_of(conn).cursor() as cursor:
+        with cursor.copy(statement) as copy:
+            copy.write(COPY_BEGINS)
+            for batch in chain([first], wired):
+                copy.write(encode_batch(batch, sink.written))
+            copy.write(COPY_ENDS)
+        return cursor.rowcount
 
 
 @lru_cache(maxsize=16)

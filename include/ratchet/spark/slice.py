@@ -15,6 +15,7 @@ import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
 
 from ratchet.errors import IncompleteRead, RatchetError, RecordsLost, TopicChanged, UnknownTopic
+from ratchet.features.corrections.batches.results import Output
 from ratchet.features.corrections.eligibility import retention_advice
 from ratchet.features.delivery import direct
 from ratchet.features.mirrors import rejected_changes
@@ -173,7 +174,7 @@ def compute_small(
 
 def write_computed(spec: Pipeline, work: SliceWork, computed: Computed, ledger_url: str, servers: Servers) -> Vote:
     """Return the vote of a replay's slice from `compute_small`. This process writes the rows that no task has."""
-    sinks, tally = sinks_of(spec), computed.tally
+    sinks = sinks_of(spec)
     if computed.report:
         votes, _ = worker_lane.read_reports(spec, [computed.report])
     else:
@@ -184,6 +185,26 @@ def write_computed(spec: Pipeline, work: SliceWork, computed: Computed, ledger_u
             for sink in (each for each in sinks if each.name in computed.rows):
                 writer.write(sink, computed.rows[sink.name])
             votes = {name: vote_for([written] if written.rows else []) for name, written in writer.finish().items()}
+    return _vote_of_computed(spec, work, computed, votes, servers)
+
+
+def compute_followers(
+    spark: SparkSession, spec: Pipeline, works: Sequence[SliceWork], servers: Servers, clients: ClientPool | None = None
+) -> dict[SliceToken, Output]:
+    """Return the rows and votes of those followers of a batch that succeed in one job."""
+    computed = compute_small(spark, spec, works, servers, clients)
+    unwritten = dict.fromkeys((sink.name for sink in sinks_of(spec)), NOTHING)
+    return {
+        work.token: Output(result.rows, _vote_of_computed(spec, work, result, unwritten, servers))
+        for work in works
+        if (result := computed.get(work.token))
+    }
+
+
+def _vote_of_computed(
+    spec: Pipeline, work: SliceWork, computed: Computed, votes: dict[str, SinkVote], servers: Servers
+) -> Vote:
+    tally = computed.tally
     return replace(
         vote_of(spec, work, votes, tally, computed.application_id),
         absent=None if work.selection else _absent(spec, tally),

@@ -41,6 +41,8 @@ def describe_changes(
 
 
 def _describe(changes: RowChanges, limit: int | None, *, is_minimum: bool) -> str:
+    if changes.counted_with:
+        return f"its changes are counted with those of transaction {changes.counted_with}"
     if changes.changed is None:
         return "not compared, so any date may have changed"
     text = f"at least {counted(changes.rows or 0, 'row')} changed" if is_minimum else f"{_rows(changes)} changed"

@@ -27,7 +27,8 @@ _TABLE_ROWS = text("select reltuples from pg_class where oid = to_regclass(:tabl
 def of_result(applied: Mapping[str, object]) -> Dates:
     """Return the dates that a commit has measured in a sink."""
     changes = RowChanges.from_applied(applied)
-    return changes.dates.keys() if changes.has_all_dates or changes.changed is False else None
+    is_known = changes.has_all_dates or changes.changed is False or changes.counted_with
+    return changes.dates.keys() if is_known else None
 
 
 def of_load(conn: Connection, spec: Pipeline, sink: Sink, delta: Delta) -> Dates:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from ratchet.features.announcements import dates
 from ratchet.ledger import announcements
@@ -33,12 +33,19 @@ class Announcements(CommitHook):
     def record(self, commit: Commit) -> None:
         announce(commit, self._dates)
 
+    def record_followers(self, commits: Sequence[Commit]) -> None:
+        changes = [(_dates(each, {}), each.row.txid, each.row.revision) for each in commits]
+        announcements.add_all(commits[0].conn, self.spec.name, changes)
+
 
 def announce(commit: Commit, loaded: Mapping[str, Dates]) -> None:
-    """Add a commit, with the dates that a load has found or else those in its result."""
-    by_sink = {
+    announcements.add(commit.conn, commit.row.pipeline, _dates(commit, loaded), commit.row.txid, commit.row.revision)
+
+
+def _dates(commit: Commit, loaded: Mapping[str, Dates]) -> dict[str, Dates]:
+    """Return the dates that a load has found, or else those in the commit's result."""
+    return {
         name: loaded[name] if name in loaded else dates.of_result(applied)
         for name, applied in commit.applied.items()
         if name != DEAD_LETTERS
     }
-    announcements.add(commit.conn, commit.row.pipeline, by_sink, commit.row.txid, commit.row.revision)

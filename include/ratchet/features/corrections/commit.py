@@ -12,12 +12,16 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
+import psycopg
 from sqlalchemy import Connection, func
 from sqlalchemy.exc import DBAPIError
 
-from ratchet.errors import Fenced, LedgerUnreachable, NotRevisable, RatchetError, Refused
+from ratchet.errors import Fenced, LedgerUnreachable, NotRevisable, RatchetError, Refused, TransformError
 from ratchet.features.announcements.hooks import announce
 from ratchet.features.corrections import erasures, repair, replays
+from ratchet.features.corrections.batches import results
+from ratchet.features.corrections.batches.exchange import Exchange
+from ratchet.features.corrections.batches.results import Computed, Unfit
 from ratchet.features.corrections.eligibility import Eligibility
 from ratchet.features.gaps import sink_gaps
 from ratchet.ledger import steps
@@ -29,7 +33,7 @@ from ratchet.ledger.rows import PipelineState, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, lock_rows, lock_rows_of, move, read_line, read_transaction
 from ratchet.ledger.work import Claim, clause, counted
-from ratchet.logs import progress_step
+from ratchet.logs import get_logger, progress_step
 from ratchet.protocol.applied import newest_applied
 from ratchet.protocol.commit import catch_up, check_meaning, check_ready, decide, outcome_if_ended
 from ratchet.protocol.hooks import Commit, CommitHook, Committed
@@ -40,6 +44,7 @@ from ratchet.sinks.revisions import exchanged
 from ratchet.sinks.row_counts import counting_writes
 from ratchet.sinks.schema import merge_rules
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 
 _Replaced = list[tuple[Sink, Delta, Touched | Taken | None]]
 
@@ -49,21 +54,39 @@ class _Restart(Exception):
 
 
 def commit_revision(
-    ledger: Ledger, spec: Pipeline, claim: Claim, epoch: int, hooks: Sequence[CommitHook]
+    ledger: Ledger, spec: Pipeline, claim: Claim, epoch: int, hooks: Sequence[CommitHook], followers: Computed = ()
 ) -> Committed | RatchetError:
-    """Replace the older deltas by those of a revision's epoch. A voided load becomes COMMITTED too."""
+    """Replace the older deltas by those of a revision's epoch. A voided load becomes COMMITTED too.
+
+    A batch that cannot be committed is halved, until only the claim is left. The other followers stay queued.
+    """
+    while followers:
+        try:
+            return _commit(ledger, spec, claim, epoch, hooks, followers)
+        except (Failed, Unfit, TransformError, OverflowError, DBAPIError, psycopg.Error) as error:
+            # Other messages may quote values, and the transaction's own commit reports them properly.
+            why = error if isinstance(error, Unfit) else "one of them has failed"
+            get_logger().info(f"{claim}: splitting its batch of {len(followers) + 1} replays, because {why}.")
+            followers = followers[: len(followers) // 2]
+    try:
+        return _commit(ledger, spec, claim, epoch, hooks, ())
+    except Failed as failure:
+        cause = failure.__cause__
+    return _abort(ledger, spec, claim, epoch, cause)
+
+
+def _commit(
+    ledger: Ledger, spec: Pipeline, claim: Claim, epoch: int, hooks: Sequence[CommitHook], followers: Computed
+) -> Committed:
     while True:
         for hook in hooks:
             hook.before_lock()
         try:
             with ledger.begin() as conn:
-                return _exchange(conn, spec, claim, epoch, hooks)
+                batch = Exchange(spec, results.prepare(conn, spec, followers)) if followers else None
+                return _exchange(conn, spec, claim, epoch, hooks, batch)
         except _Restart:
             catch_up(hooks)
-        except Failed as failure:
-            cause = failure.__cause__
-            break
-    return _abort(ledger, spec, claim, epoch, cause)
 
 
 def complete_erasures(ledger: Ledger, spec: Pipeline, claim: Claim, outcome: Committed) -> list[str]:
@@ -128,11 +151,13 @@ class _Scope:
             raise _Restart
 
 
-def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, hooks: Sequence[CommitHook]) -> Committed:
+def _exchange(
+    conn: Connection, spec: Pipeline, claim: Claim, epoch: int, hooks: Sequence[CommitHook], batch: Exchange | None
+) -> Committed:
     """Commit the revision in one database transaction. Raises Failed if it cannot be applied."""
     started = time.monotonic()
     # Keys and committers' tables are shared between transactions, and a delivery would restart the other exchange.
-    if spec.committers or any(sink.destinations or not sink.is_view for sink in sinks_of(spec)):
+    if batch or spec.committers or any(sink.destinations or not sink.is_view for sink in sinks_of(spec)):
         lock_rows(conn, spec.name)
     else:
         lock_rows_of(conn, spec.name, claim.txid)
@@ -143,9 +168,11 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, hooks:
     state = read_line(conn, spec.name)
     assert state is not None, "a foreign key holds each transaction to its pipeline"
     scope, commit = _Scope.of(conn, spec, state, row), Commit(conn=conn, state=state, row=row)
-    replaced = _replace_deltas(commit, spec, scope, hooks)
+    replaced = _replace_deltas(commit, spec, scope, hooks, batch)
 
     commit = _locked(commit, spec, claim, scope, hooks)
+    if batch:
+        batch.check(commit)
     _merge(commit, spec, replaced, hooks)
     for hook in () if scope.repaired else hooks:
         hook.before_decision(commit)
@@ -159,12 +186,18 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, hooks:
         announce(commit, {})
     else:
         _record(replace(commit, original=original), spec, hooks)
+    if batch:
+        batch.record(commit, hooks)
     notify(conn, spec.name)
     is_complete = not (scope.awaited or record_erasures.awaits_only_delivery(conn, spec.name))
-    return Committed((row.txid,), f"{row}: committed, {_describe(spec, row, scope)}", is_complete)
+    others = batch.txids if batch else []
+    together = f" together with the replay of {spans(others)}" if others else ""
+    return Committed((row.txid, *others), f"{row}: committed{together}, {_describe(spec, row, scope)}", is_complete)
 
 
-def _replace_deltas(commit: Commit, spec: Pipeline, scope: _Scope, hooks: Sequence[CommitHook]) -> _Replaced:
+def _replace_deltas(
+    commit: Commit, spec: Pipeline, scope: _Scope, hooks: Sequence[CommitHook], batch: Exchange | None
+) -> _Replaced:
     conn, row, replaced = commit.conn, commit.row, _Replaced()
     for hook in hooks:
         hook.begin(commit)
@@ -178,8 +211,12 @@ def _replace_deltas(commit: Commit, spec: Pipeline, scope: _Scope, hooks: Sequen
         with progress_step(f"replacing the rows of sink {sink.name!r}"), failing(spec, sink.name):
             for hook in hooks:
                 hook.before_write(commit, sink, delta)
-            if sink.name not in scope.skipped:
-                replaced.append((sink, delta, sink.replace(conn, delta, commit.state.head)))
+            if sink.name in scope.skipped:
+                continue
+            delta = batch.stage(conn, sink, delta) if batch else delta
+            replaced.append((sink, delta, sink.replace(conn, delta, commit.state.head)))
+            if batch:
+                batch.replace(conn, sink, delta)
     return replaced
 
 

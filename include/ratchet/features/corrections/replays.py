@@ -90,6 +90,11 @@ def enqueue(
     if kind != "erasure":
         adopt(conn, spec.name, txids, who, why)
     stored = Replay.all(conn.execute(select(replays).where(c.pipeline == spec.name, among(c.txid, txids))))
+    # A batch may have computed these before this request, and finds out by the time.
+    if stored:
+        conn.execute(
+            update(replays).where(c.pipeline == spec.name, among(c.txid, txids)).values(at=func.clock_timestamp())
+        )
     entries, partly = (
         {(each.txid, each.kind.noun): each for each in stored},
         partly_selected(conn, spec, txids, periods),
@@ -117,7 +122,7 @@ def enqueue(
             _remove(conn, release)
         values["periods"] = to_ranges(values["periods"])
         if existing:
-            statement = update(replays).where(*_is(existing)).values(at=func.clock_timestamp(), **values)
+            statement = update(replays).where(*_is(existing)).values(**values)
         else:
             statement = insert(replays).values(pipeline=spec.name, txid=txid, **values)
         detail = {"code": spec.code_hash, _ENTRY: conn.scalar(statement.returning(c.id)), **dates}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from ratchet.features.mirrors.source_changes import SourceChanges
 from ratchet.protocol.hooks import Commit, CommitHook
 from ratchet.sinks.port import Delta, Sink, Taken, Touched
@@ -22,3 +24,6 @@ class Mirrors(CommitHook):
 
     def record(self, commit: Commit) -> None:
         self._changes.record()
+
+    def record_followers(self, commits: Sequence[Commit]) -> None:
+        """A pipeline with mirrors has no batches."""

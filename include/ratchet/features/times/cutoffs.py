@@ -8,7 +8,6 @@ from sqlalchemy import Connection, func, select, update
 
 from ratchet.errors import NotMigrated
 from ratchet.features.gaps import sink_gaps
-from ratchet.features.times import event_times
 from ratchet.ledger.rows import PipelineState, Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
@@ -58,11 +57,10 @@ def contenders(
 def record_commit(
     conn: Connection, spec: Pipeline, pipeline: PipelineState, row: Transaction, original: Transaction, others: Txids
 ) -> None:
-    """Record a commit's event times and its effect on closed periods. The caller has locked the pipeline and rows.
+    """Record a commit's effect on closed periods. The caller has locked the pipeline and rows.
 
     `others` are a revision's `contenders`.
     """
-    event_times.record_commit(conn, spec.event_column, row)
     c, cutoff = transactions.c, applicable(spec, row.cutoff)
     if original.cutoff and not cutoff and not row.is_erasure:
         # Its late records are loaded now, and a replay must not reject them again.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -17,6 +18,7 @@ from sqlalchemy import (
     literal,
     literal_column,
     select,
+    tuple_,
     update,
 )
 from sqlalchemy.dialects.postgresql import JSONB
@@ -60,30 +62,36 @@ def vote_may_overlap(column: EventColumn, period: Period) -> ColumnElement[bool]
     return (slices.c.records > 0) & (~_is_measured(column) | func.jsonb_path_exists(slices.c.event_times, path, limits))
 
 
-def record_commit(conn: Connection, column: EventColumn | None, row: Transaction) -> None:
-    """Store the event times of a commit."""
-    if row.is_erasure:
+def record_commits(conn: Connection, column: EventColumn | None, rows: Sequence[Transaction]) -> None:
+    """Store the event times of commits of different transactions, given in txid order."""
+    if not (rows := [row for row in rows if not row.is_erasure]):
         return
+    s, pipeline, votes = slices.c, rows[0].pipeline, defaultdict[int, list[Spans | None]](list)
     # The votes of a dated replay have the times of all records, but only the dead letters of some.
-    s, votes, has_dead_letters = slices.c, list[Spans | None](), row.is_partial
+    with_dead_letters, ranges = {row.txid for row in rows if row.is_partial}, defaultdict[str, list[EventRange]](list)
     if column:
-        epoch = s.pipeline == row.pipeline, s.txid == row.txid, s.epoch == row.epoch
-        measured = case((_is_measured(column), s.event_times["spans"]))
-        for vote, dead_letters in conn.execute(select(measured, s.dead_letters).where(*epoch, s.records > 0)):
-            votes.append(vote)
-            has_dead_letters |= bool(dead_letters)
-    is_measured = column is not None and None not in votes
-    if row.is_release:
-        # The released records may have had no usable value when the other rows were stored.
-        others = update(event_ranges).where(_E.pipeline == row.pipeline, _E.txid == row.txid)
-        others = others.where(_E.time_column != column.name) if column and is_measured else others
-        conn.execute(others.values(coverage=Coverage.PARTIAL))
+        epochs = s.pipeline == pipeline, tuple_(s.txid, s.epoch).in_([(row.txid, row.epoch) for row in rows])
+        query = select(s.txid, case((_is_measured(column), s.event_times["spans"])), s.dead_letters)
+        query = query.where(*epochs, s.txid.between(rows[0].txid, rows[-1].txid), s.records > 0)
+        for txid, vote, dead_letters in conn.execute(query):
+            votes[txid].append(vote)
+            with_dead_letters.update([txid] if dead_letters else [])
+    for row in rows:
+        is_measured = column is not None and None not in votes[row.txid]
+        if row.is_release:
+            # The released records may have had no usable value when the other rows were stored.
+            others = update(event_ranges).where(_E.pipeline == pipeline, _E.txid == row.txid)
+            others = others.where(_E.time_column != column.name) if column and is_measured else others
+            conn.execute(others.values(coverage=Coverage.PARTIAL))
+        if column:
+            spans = merged(span for vote in votes[row.txid] for span in vote or ())
+            is_whole = is_measured and not row.is_release
+            coverage, revision = (Coverage.COMPLETE, row.revision) if is_whole else (Coverage.PARTIAL, None)
+            definition = column.definition_for(has_dead_letters=is_whole and row.txid in with_dead_letters)
+            ranges[definition].append(EventRange(row.txid, spans, coverage, revision))
     if column:
-        spans = merged(span for vote in votes for span in vote or ())
-        is_whole = is_measured and not row.is_release
-        coverage, revision = (Coverage.COMPLETE, row.revision) if is_whole else (Coverage.PARTIAL, None)
-        definition = column.definition_for(has_dead_letters=is_whole and has_dead_letters)
-        widen(conn, row.pipeline, column.name, definition, [EventRange(row.txid, spans, coverage, revision)])
+        for definition, some in ranges.items():
+            widen(conn, pipeline, column.name, definition, some)
 
 
 def is_of(column: EventColumn) -> ColumnElement[bool]:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from sqlalchemy import Connection
 
 from ratchet.errors import RatchetError
-from ratchet.features.times import cutoffs, time_ranges
+from ratchet.features.times import cutoffs, event_times, time_ranges
 from ratchet.ledger.rows import PipelineState, Transaction
 from ratchet.ledger.work import SliceWork
 from ratchet.protocol.hooks import AttemptHook, Commit, CommitHook
@@ -35,5 +36,12 @@ class ClosedPeriods(CommitHook):
         self._contenders |= cutoffs.contenders(commit.conn, commit.state, sink, delta, replaced)
 
     def record(self, commit: Commit) -> None:
-        original = commit.original or commit.row
-        cutoffs.record_commit(commit.conn, self.spec, commit.state, commit.row, original, self._contenders)
+        self._record([commit], self._contenders)
+
+    def record_followers(self, commits: Sequence[Commit]) -> None:
+        self._record(commits, Txids())
+
+    def _record(self, commits: Sequence[Commit], contenders: Txids) -> None:
+        event_times.record_commits(commits[0].conn, self.spec.event_column, [each.row for each in commits])
+        for each in commits:
+            cutoffs.record_commit(each.conn, self.spec, each.state, each.row, each.original or each.row, contenders)

@@ -24,15 +24,19 @@ def note(
     conn: Connection,
     pipeline: str,
     table: Relation,
-    revision: tuple[int, int],
+    revision: tuple[int | None, int],
     keys: Select[*tuple[Any, ...]],
     *,
     changed: bool = False,
 ) -> int:
-    """Log each key once for a (txid, revision), and return the number of keys."""
+    """Log each key once for a (txid, revision), and return the number of keys.
+
+    Without a txid, each key has its own in the column `_txid`.
+    """
     distinct_keys = keys.distinct().subquery("of")
-    constants = map(literal, (pipeline, *table, *revision))
-    texts = postgresql.array([sa.cast(column, sa.Text) for column in distinct_keys.c])
+    txid = distinct_keys.c._txid if revision[0] is None else literal(revision[0])
+    constants = *map(literal, (pipeline, *table)), txid, literal(revision[1])
+    texts = postgresql.array([sa.cast(column, sa.Text) for column in distinct_keys.c if column is not txid])
     names = ["pipeline", "schema", "name", "txid", "revision", "key", "changed"]
     statement = insert(exchanged).from_select(names, select(*constants, texts, sa.true() if changed else sa.null()))
     return conn.execute(statement.execution_options(preserve_rowcount=True)).rowcount

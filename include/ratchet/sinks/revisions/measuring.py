@@ -98,24 +98,32 @@ class Measurement:
 
     def scan(self, conn: Connection, rows: FromClause) -> Groups:
         """Read one version's rows once. This changes no state, so another thread can do it."""
+        return self.scan_by(conn, rows, []).get((), {})
+
+    def scan_by(self, conn: Connection, rows: FromClause, names: Sequence[str]) -> dict[tuple[Any, ...], Groups]:
+        """Like `scan`, for each combination of these columns' values."""
         digest = row_digest(conn, self._types)
         pair = func.int8send(self._digest(conn, self._sink.identity)).op("||")(func.int8send(digest))
         sample = func.string_agg(pair, sa.null())
         if self._step > 1:
             sample = sample.filter(self._digest(conn, self._sink.key_names or ["_offset"]) % self._step == 0)
         sums = func.count().label("rows"), func.sum(digest).label("digest"), sample.label("sample")
-        query = select(sa.null(), *sums).select_from(rows)
+        by = [rows.c[name] for name in names]
+        query = select(sa.null(), *sums, *by).select_from(rows).group_by(*by)
         if self._column:
             time = self._column.rounded(sa.column(self._column.name))
-            c = select(time.label("time"), *sums).select_from(rows).group_by(time).subquery().c
-            day = self._column.local_date(c.time)
-            query = select(day, func.sum(c.rows), func.sum(c.digest), func.string_agg(c.sample, sa.null())).group_by(
-                day
-            )
+            c = select(time.label("time"), *sums, *by).select_from(rows).group_by(time, *by).subquery().c
+            day, by = self._column.local_date(c.time), [c[name] for name in names]
+            query = select(day, func.sum(c.rows), func.sum(c.digest), func.string_agg(c.sample, sa.null()), *by)
+            query = query.group_by(day, *by)
         # The planner expects few rows for a txid, and would sort them.
         with disabled_plans(conn, "sort"):
-            groups = conn.execute(query).all()
-        return {day: Group(int(count), int(total), pairs or b"") for day, count, total, pairs in groups if count}
+            found = conn.execute(query).all()
+        groups: dict[tuple[Any, ...], dict[date | None, Group]] = {}
+        for day, count, total, pairs, *values in found:
+            if count:
+                groups.setdefault(tuple(values), {})[day] = Group(int(count), int(total), pairs or b"")
+        return {**groups}
 
     def predict(self, conn: Connection, keys: Table, folded: Table, rows: sa.Select[*tuple[Any, ...]]) -> None:
         """Compare the keys' visible rows with the `rows` from `folded` that will replace them.
@@ -136,7 +144,9 @@ class Measurement:
         self.record(old, self.scan(conn, self._visible(conn, keys)))
 
     def record(self, old: Groups, new: Groups) -> None:
-        """Compare the two versions, and set `result`."""
+        self.result = self.compare(old, new)
+
+    def compare(self, old: Groups, new: Groups) -> RowChanges:
         changed: dict[date | None, set[int]] = {}
         for day in old.keys() | new.keys():
             before, after = old.get(day, Group()), new.get(day, Group())
@@ -146,7 +156,7 @@ class Measurement:
         by_date = {day: len(identities) * self._step for day, identities in changed.items()}
         sampled, is_exact = len(set[int]().union(*changed.values())), self._step == 1 or not changed
         rows = sampled * self._step if is_exact or sampled >= _MIN_SAMPLED else None
-        self.result = RowChanges.of(self._column, by_date, rows, "exact" if is_exact else "about")
+        return RowChanges.of(self._column, by_date, rows, "exact" if is_exact else "about")
 
     def _digest(self, conn: Connection, names: Sequence[str]) -> ColumnElement[Any]:
         return row_digest(conn, {name: self._types[name] for name in names})
@@ -166,3 +176,14 @@ def write(conn: Connection, statement: Insert | Delete, measurement: Measurement
     else:
         measurement.deleted = groups
     return sum(group.rows for group in groups.values())
+
+
+def write_by_txid(
+    conn: Connection, statement: Insert | Delete, measurement: Measurement | None
+) -> tuple[int, dict[int, Groups]]:
+    """Delete or insert rows of several transactions. Returns their number, and their measurements by txid."""
+    if measurement is None:
+        return write(conn, statement, None), {}
+    rows = statement.returning(*measurement.columns, sa.column("_txid")).cte("_written")
+    by_txid = {txid: groups for (txid,), groups in measurement.scan_by(conn, rows, ["_txid"]).items()}
+    return sum(group.rows for groups in by_txid.values() for group in groups.values()), by_txid

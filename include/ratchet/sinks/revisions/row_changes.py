@@ -28,6 +28,8 @@ class RowChanges:
     dates: Mapping[date, int] = field(default_factory=dict[date, int])
     """The changed rows by date, in order. A row that moved counts on both dates."""
     has_all_dates: bool = False
+    counted_with: int | None = None
+    """The first txid of a batch of replays, if its result has the changes of the others too."""
 
     @classmethod
     def of(
@@ -44,7 +46,7 @@ class RowChanges:
             return cls()
         column = DateColumn(**stored["column"]) if stored["column"] else None
         dates = {date.fromisoformat(day): count for day, count in sorted(stored["dates"].items())}
-        return cls(stored["changed"], stored["rows"], stored["accuracy"], column, dates, stored["has_all_dates"])
+        return cls(**stored | {"column": column, "dates": dates})
 
     def to_applied(self) -> dict[str, object]:
         return {KEY: {**asdict(self), "dates": {day.isoformat(): count for day, count in self.dates.items()}}}
@@ -55,9 +57,10 @@ UNCHANGED = RowChanges(changed=False, rows=0)
 
 def combine(commits: Sequence[tuple[int, RowChanges]], *, is_keyed: bool) -> RowChanges:
     """Return the union of one or more commits' changes, each given with its txid."""
-    effective = [(txid, each) for txid, each in commits if each.changed is not False]
-    if not effective:
-        return commits[-1][1]
+    txids = {txid for txid, _ in commits}
+    effective = [(txid, each) for txid, each in commits if each.changed is not False and each.counted_with not in txids]
+    if len(effective) < 2:
+        return (effective or commits)[-1][1]
     parts = [each for _, each in effective]
     column = next((each.column for each in reversed(parts) if each.column), None)
     dates = Counter[date]()

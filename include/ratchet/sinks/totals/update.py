@@ -75,7 +75,7 @@ class TotalsUpdate:
             if totals.value_counts:
                 totals.value_counts.correct(conn, self._recompute_from)
         log_as = commit if log else None
-        by_date = {} if groups is None else _store(conn, totals, groups, search, commit[0], log_as, column)
+        by_date = {} if groups is None else _store(conn, totals, groups, search, self._delta.last_txid, log_as, column)
         changed = sum(by_date.values())
         changes = RowChanges.of(column, by_date, changed, "exact").to_applied()
         for table in self._temporary:
