@@ -13,6 +13,8 @@ from typing import Any
 from ratchet.dev.stack import CHECKOUT
 
 _RUNNER = "benchmarks/harness/runner.py"
+_INTERNAL = "history.py"
+"""This module calls the protocol directly, so a revision keeps its own."""
 
 
 def export(revision: str, folder: Path, *benchmarks: str) -> Path:
@@ -23,8 +25,9 @@ def export(revision: str, folder: Path, *benchmarks: str) -> Path:
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
+    ignore = shutil.ignore_patterns(_INTERNAL) if (folder / "benchmarks" / "replay" / _INTERNAL).exists() else None
     for name in ("replay", *benchmarks):
-        shutil.copytree(CHECKOUT / "benchmarks" / name, folder / "benchmarks" / name, dirs_exist_ok=True)
+        shutil.copytree(CHECKOUT / "benchmarks" / name, folder / "benchmarks" / name, ignore=ignore, dirs_exist_ok=True)
     (folder / _RUNNER).parent.mkdir(exist_ok=True)
     shutil.copy(CHECKOUT / _RUNNER, folder / _RUNNER)
     (folder / ".jars").symlink_to(CHECKOUT / ".jars")

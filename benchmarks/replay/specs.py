@@ -6,6 +6,7 @@ import re
 
 from benchmarks.end_to_end.specs import build_spec
 from ratchet import Accumulate, Json, Pipeline, Sql, Topic
+from ratchet.spec import event_time as event_times
 
 JOBS = "bench_jobs"
 IMPORTS = "import pyarrow as pa\nimport pyarrow.compute as pc\n"
@@ -30,7 +31,8 @@ def versioned_spec(
     """
     changes: dict[str, object] = {
         "schedule": "@daily",
-        "event_time": event_time,
+        # Earlier revisions have no name for Kafka's timestamp.
+        "event_time": event_time if event_time != "_timestamp" or hasattr(event_times, "KAFKA_TIME") else None,
         "transform": f"{JOBS}.{name}:{'frame' if name.endswith('_frame') else 'add'}_{version}" if version else None,
     }
     if version and name.endswith("_sql"):

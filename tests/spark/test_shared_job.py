@@ -9,7 +9,7 @@ from kafka import TopicPartition
 from pyspark.sql import functions as F
 
 from ratchet import Accumulate, Append, Sql
-from ratchet.airflow.connect import SharedJob
+from ratchet.airflow.connect import FollowersJob, SharedJob
 from ratchet.airflow.local_job import LocalJob
 from ratchet.features.attempts import take_try, work_of
 from ratchet.features.commits import commit
@@ -17,8 +17,9 @@ from ratchet.features.corrections.revise import revise
 from ratchet.ledger.transactions import lock_pipeline, read_transaction
 from ratchet.ledger.work import Run
 from ratchet.operate import verify
-from ratchet.operate.replays import release
+from ratchet.operate.replays import release, replay
 from ratchet.operate.replays.diff import differences
+from ratchet.runs.runner import Runner
 from ratchet.spark.dry_runs import DryRuns
 from ratchet.spark.slice import write_computed
 from ratchet.spark.trial import failing
@@ -122,6 +123,33 @@ def test_results_equal_those_of_separate_jobs(rig, spark_connect, transform):
     alone = partial(failing, spec, ledger_url=rig.ledger.url, endpoints={}, spark=rig.spark)
     trials = partial(release.trials, rig.ledger, spec, first=None, last=None, errors="")
     assert list(trials(None, failing_many=runs.failing_many)) == list(trials(alone))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("transform", [over_tables, pytest.param(over_frames, marks=pytest.mark.all)])
+def test_batch_has_the_results_of_separate_jobs(rig, spark_connect, transform):
+    spec, leads = load(rig, transform), []
+
+    def process(begun):
+        leads.append(begun.claim.txid)
+        rig.process(spec, take_try(rig.ledger, spec, begun.claim, 0))
+
+    def compute(lead, works):
+        job = FollowersJob(spark_connect.spark, spec, works, rig.ledger, rig.servers)
+        job.run()
+        return lambda: job.outputs
+
+    replay.ask(rig.ledger, spec, 1, 3, "a test", "me")
+    runner = Runner(rig.ledger, spec, Run("p", "queue"), partial(rig.client.offsets, spec.source), lambda *_: True)
+    runner.begin(drains=True, replay_first=True)
+    assert runner.work(process, None, compute=compute) is None and leads == [1]
+    with rig.ledger.begin() as conn:
+        own_time = "join ratchet.transactions on (txid, revision, txn_time) = (_txid, 0, at)"
+        values = conn.exec_driver_sql(f"select a from rows {own_time} order by _offset").scalars().all()  # noqa: S608
+    assert values == [-2, -11, -2, -12, *([] if transform is over_frames else [-2]), -14]
+    separately = DryRuns(rig.spark, spec, rig.servers).__call__
+    assert all(sink.is_same for each in differences(rig.ledger, spec, separately, *TXIDS) for sink in each.sinks)
+    assert [fault for check in verify.verify(rig.ledger, spec) for fault in check.faults] == []
 
 
 @pytest.mark.all

@@ -24,7 +24,9 @@ from sqlalchemy import (
 )
 
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.database.bulk import insert_all
 from ratchet.ledger.faults import Faults
+from ratchet.ledger.requests import within
 from ratchet.ledger.rows import Event, Transaction
 from ratchet.ledger.schema import events
 from ratchet.ledger.work import name_of
@@ -57,18 +59,24 @@ def record(conn: Connection, row: Transaction, *, who: str, move: str, detail: d
     return _append(conn, row.pipeline, row.txid, row.revision, row.epoch, who=who, move=move, detail=detail)
 
 
-def record_new(conn: Connection, revisions: Sequence[tuple[Transaction, Sequence[Move]]]) -> None:
-    """Append all events of revisions that have none yet. The caller holds the commit lock."""
-    first, new = revisions[0][0], list[dict[str, Any]]()
+def record_all(conn: Connection, revisions: Sequence[tuple[Transaction, Sequence[Move]]]) -> None:
+    """Like `record`, for the events of different transactions of one pipeline."""
+    if not revisions:
+        return
+    first, txids, c = revisions[0][0], [row.txid for row, _ in revisions], events.c
+    query = select(c.txid, c.revision, c.seq, c.hash).where(c.pipeline == first.pipeline, within(c.txid, txids))
+    last = {(txid, revision): (seq, hashed) for txid, revision, seq, hashed in conn.execute(query.order_by(c.seq))}
     before = _before(conn, first.pipeline, first.txid, first.revision)
-    commit = before.commit
+    commit, new = before.commit, list[dict[str, Any]]()
     for row, moves in revisions:
-        of, previous = (row.pipeline, row.txid, row.revision, row.epoch), None
-        for seq, move in enumerate(moves, 1):
-            new.append(_event(of, seq, before.at, move, previous, commit))
+        seq, previous = last.get((row.txid, row.revision), (0, None))
+        for number, move in enumerate(moves, seq + 1):
+            new.append(
+                _event((row.pipeline, row.txid, row.revision, row.epoch), number, before.at, move, previous, commit)
+            )
             previous = new[-1]["hash"]
             commit = previous if move.move == "COMMITTED" else commit
-    conn.execute(_INSERT, new)
+    insert_all(conn, events, new)
 
 
 def record_migration(conn: Connection, pipeline: str, *, who: str, detail: dict[str, Any]) -> str:

@@ -54,6 +54,8 @@ class RunOptions:
     """Whether the run takes only work that its stored request needs."""
     busy: tuple[Claim, ...] = ()
     """The claims that a run with a request is working on while it asks for more."""
+    followers: frozenset[int] = frozenset()
+    """The queued replays that it is about to commit together with one of those claims."""
     record_size: sizing.RecordSize | None = None
     """Lets a spec without sizes derive them from its backlog. `connection_of` finds its destinations' limits."""
     connection_of: ConnectionOf | None = None
@@ -248,7 +250,8 @@ def _requested_kept_replay(conn: Connection, state: PipelineState, search: Searc
 
 
 def _requested_replay(conn: Connection, state: PipelineState, search: Search) -> Begun | None:
-    return _next_replay(conn, state, search, search.requested_txids, quiet=True)
+    txids = [txid for txid in search.requested_txids if txid not in search.options.followers]
+    return _next_replay(conn, state, search, txids, quiet=True)
 
 
 def _requested_records(conn: Connection, state: PipelineState, search: Search) -> Outcome | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 
@@ -11,6 +12,7 @@ from ratchet.errors import RecordsLost, TopicChanged
 from ratchet.ledger import letters, topic_rows
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
+from ratchet.ledger.requests import within
 from ratchet.ledger.rows import PipelineState as Line
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import losses, ranges, slices, topics
@@ -319,13 +321,21 @@ def taken_by(conn: Connection, line: Line, wanted: dict[int, int]) -> int | None
 
 def ranges_of(conn: Connection, pipeline: str, txid: int) -> list[OffsetRange]:
     """The plan of a transaction, by partition."""
+    return ranges_by_txid(conn, pipeline, [txid])[txid]
+
+
+def ranges_by_txid(conn: Connection, pipeline: str, txids: Sequence[int]) -> dict[int, list[OffsetRange]]:
+    """The plans of several transactions."""
     rows = conn.execute(
-        select(topics.c.topic, ranges.c.partition, ranges.c.from_offset, ranges.c.until_offset)
+        select(ranges.c.txid, topics.c.topic, ranges.c.partition, ranges.c.from_offset, ranges.c.until_offset)
         .join(topics, topic_rows.is_of(ranges))
-        .where(ranges.c.pipeline == pipeline, ranges.c.txid == txid)
+        .where(ranges.c.pipeline == pipeline, within(ranges.c.txid, txids))
         .order_by(ranges.c.partition)
     )
-    return [OffsetRange(*row) for row in rows]
+    plans: dict[int, list[OffsetRange]] = {txid: [] for txid in txids}
+    for txid, *row in rows:
+        plans[txid].append(OffsetRange(*row))
+    return plans
 
 
 def read_ranges(of: Topics, stored: list[list[int]]) -> tuple[OffsetRange, ...]:

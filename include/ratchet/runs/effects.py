@@ -10,10 +10,11 @@ from sqlalchemy import select
 
 from ratchet.ledger import announcements
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.requests import within
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import read_line, read_transaction
+from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import OffsetRange
 from ratchet.protocol import plan
 from ratchet.sinks.lookup import all_sinks_of
@@ -77,18 +78,21 @@ def effects_of_commits(ledger: Ledger, pipeline: str, commits: Iterable[tuple[in
     with ledger.snapshot() as conn:
         state = read_line(conn, pipeline)
         assert state is not None, "a foreign key guarantees the transaction's pipeline"
-        wanted = sorted({(txid, revision) for txid, revision in commits if state.pruned < txid <= state.head})
+        wanted = {(txid, revision) for txid, revision in commits if state.pruned < txid <= state.head}
         _, reached = plan.reached(conn, state)
         is_single_topic = len(state.topics) == 1
         watermark = {
             str(p) if is_single_topic else state.topics.said(p): offset for p, offset in sorted(reached.items())
         }
-        rows = [read_transaction(conn, pipeline, *row) for row in wanted]
+        c, txids = transactions.c, sorted({txid for txid, _ in wanted})
+        query = select(transactions).where(c.pipeline == pipeline, within(c.txid, txids)).order_by(c.txid, c.revision)
+        rows = [row for row in Transaction.all(conn.execute(query)) if (row.txid, row.revision) in wanted]
+        plans = plan.ranges_by_txid(conn, pipeline, txids)
         effects = [
             Effect(
                 row.txid,
                 row.revision,
-                tuple(plan.ranges_of(conn, row.pipeline, row.txid)),
+                tuple(plans[row.txid]),
                 {sink: int(str(applied["rows"])) for sink, applied in (row.applied or {}).items()},
                 row.committed_at,
                 _changes_of(row),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -13,7 +14,7 @@ from ratchet.features.corrections.eligibility import Eligibility
 from ratchet.features.times.time_ranges import has_range
 from ratchet.ledger import requests
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.requests import Request, among
+from ratchet.ledger.requests import Request, among, within
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import events, transactions
 from ratchet.ledger.states import State
@@ -124,10 +125,19 @@ def describe_commit(ledger: Ledger, spec: Pipeline, row: Transaction) -> list[st
 
 def transform_warnings(conn: Connection, pipeline: str, txid: int, revision: int) -> list[str]:
     """Return the distinct warnings of the votes in a transaction's latest epoch."""
-    c = events.c
-    is_vote = c.pipeline == pipeline, c.txid == txid, c.revision == revision, c.move == "vote"
-    votes = conn.execute(select(c.epoch, c.detail["warnings"]).where(*is_vote).order_by(c.seq)).all()
-    return list(dict.fromkeys(each for epoch, warnings in votes if epoch == votes[-1].epoch for each in warnings or ()))
+    return _warnings(conn, pipeline, [(txid, revision)])[0]
+
+
+def _warnings(conn: Connection, pipeline: str, commits: Sequence[tuple[int, int]]) -> list[list[str]]:
+    c, votes = events.c, defaultdict[tuple[int, int], list[tuple[int, list[str] | None]]](list)
+    is_vote = c.pipeline == pipeline, within(c.txid, [txid for txid, _ in commits]), c.move == "vote"
+    query = select(c.txid, c.revision, c.epoch, c.detail["warnings"]).where(*is_vote).order_by(c.seq)
+    for txid, revision, epoch, warnings in conn.execute(query):
+        votes[txid, revision].append((epoch, warnings))
+    return [
+        list(dict.fromkeys(each for epoch, warnings in own if epoch == own[-1][0] for each in warnings or ()))
+        for own in (votes[commit] for commit in commits)
+    ]
 
 
 def describe_failure(ledger: Ledger, row: Transaction, reason: str) -> list[str]:
@@ -166,7 +176,7 @@ def _earlier_warnings(conn: Connection, request: Request) -> list[str]:
     """Return the warnings of the run's votes, except those of its last commit, which its summary has anyway."""
     if len(commits := sorted(own_commits(conn, request))) < 2:
         return []
-    *earlier, last = (transform_warnings(conn, request.pipeline, *commit) for commit in commits)
+    *earlier, last = _warnings(conn, request.pipeline, commits)
     return [f"WARNING: {each}" for each in dict.fromkeys(chain.from_iterable(earlier)) if each not in last]
 
 

@@ -197,10 +197,11 @@ class Runner:
                 try:
                     batches.start(begun)
                     process(begun)
+                    followers = batches.finish(begun)
                     if lookahead:
-                        claim = partial(self._claim_ahead, request, begun, ahead, batches)
+                        claim = partial(self._claim_ahead, request, begun, followers, ahead, batches)
                         lookahead.fill(self.spec, begun, ahead, commits, claim)
-                    reread = self._commit(request, begun.claim, batches.finish(begun), opens, commits)
+                    reread = self._commit(request, begun.claim, followers, opens, commits)
                 except (Fenced, Refused) as error:
                     # An overlapping attempt of this task shares its claims.
                     if isinstance(error, Refused) and not was_lost(self.ledger, begun.claim):
@@ -265,26 +266,32 @@ class Runner:
             wanted = self._fetch_target(interval_end) or wanted
         return target.store(self.ledger, self.spec, self.run, wanted, begun, interval_end)
 
-    def _claim_next(self, request: Request, busy: tuple[Claim, ...] = ()) -> Begun | Skipped:
+    def _claim_next(self, request: Request, busy: tuple[Claim, ...] = (), followers: Computed = ()) -> Begun | Skipped:
         end = request.period_end if request.kind == "backfill" or request.is_load else None
         if request.kind == "backfill" and self.spec.time_column:
             # A record of any interval may have an event time in the period.
             end = END_OF_TIME
-        options = replace(self.options, for_request=True, busy=busy)
+        txids = frozenset(follower.txid for follower, _ in followers)
+        options = replace(self.options, for_request=True, busy=busy, followers=txids)
         return self._begin(end, options, drains=request.is_load)
 
-    def _claim_ahead(self, request: Request, current: Begun, ahead: list[Begun], batches: Batches) -> Begun | None:
-        if batches.start(ahead[-1] if ahead else current):
-            # The next queued replay is its follower.
+    def _claim_ahead(
+        self, request: Request, current: Begun, followers: Computed, ahead: list[Begun], batches: Batches
+    ) -> Begun | None:
+        if ahead and batches.start(ahead[-1]):
+            # One batch is computed while another commits.
             return None
         try:
-            begun = self._claim_next(request, tuple(each.claim for each in (current, *ahead)))
+            begun = self._claim_next(request, tuple(each.claim for each in (current, *ahead)), followers)
         except Fenced:
             raise
         except RatchetError:
             # The earlier transactions commit first. A lasting error recurs when the run is idle.
             return None
-        return begun if isinstance(begun, Begun) else None
+        if not isinstance(begun, Begun):
+            return None
+        batches.start(begun)
+        return begun
 
     def _stored(self) -> Request:
         with self.ledger.begin() as conn:

@@ -29,6 +29,7 @@ from ratchet.spark.execution import frame_lane
 from ratchet.spark.execution.decode import Decoding, good_fields, valid_rows
 from ratchet.spark.execution.frame_trial import FrameTrial
 from ratchet.spark.execution.intake import Intake, parts_of
+from ratchet.spark.execution.prefetch import prefetched
 from ratchet.spark.execution.record_path import RecordPath
 from ratchet.spark.execution.tally import Tally
 from ratchet.spark.execution.worker_lane import WriteTask
@@ -42,8 +43,9 @@ from ratchet.transforms.kinds import Kind, kind_of
 from ratchet.values.sightings import Kind as Sighting
 from ratchet.values.sightings import Sign
 
-_SLICES_PER_TASK = 16
-_TASK_BYTES = 8 * 2**20
+_SLICES_PER_TASK = 50
+_SLICES_FOR_TWO_TASKS = 16
+_TASK_BYTES = 24 * 2**20
 """A task stops before its rows exceed this size, which bounds the driver's memory."""
 _ROWS_PER_RECORD = 20
 """A DataFrame transform that returns more is left to the slices' own jobs, for the same reason."""
@@ -101,11 +103,16 @@ def _intake(spec: Pipeline, work: SliceWork, servers: Servers) -> Intake:
 
 
 def _numbers(spark: SparkSession, slices: int) -> DataFrame:
-    return spark.range(0, slices, 1, -(-slices // _SLICES_PER_TASK))
+    return spark.range(0, slices, 1, max(-(-slices // _SLICES_PER_TASK), 1 + (slices >= _SLICES_FOR_TWO_TASKS)))
 
 
 def _own_numbers(batches: Iterator[pa.RecordBatch]) -> list[int]:
     return [number for batch in batches for number in batch.column(0).to_pylist()]
+
+
+def _with_records(paths: Sequence[RecordPath]) -> Sequence[RecordPath]:
+    intakes = prefetched([path.intake for path in paths])
+    return [replace(path, intake=intake) for path, intake in zip(paths, intakes, strict=True)]
 
 
 def _all_parts(intake: Intake) -> Iterator[pa.RecordBatch]:
@@ -122,23 +129,30 @@ class _SlicesTask:
     only_decodes: bool
 
     def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        room = _TASK_BYTES
-        for number in _own_numbers(batches):
+        room, numbers = _TASK_BYTES, _own_numbers(batches)
+        for number, path in zip(numbers, self._sharing([self.paths[number] for number in numbers]), strict=True):
             try:
-                contents, room = (self._write(number), room) if self.targets else self._rows(number, room)
+                contents, room = (self._write(path, number), room) if self.targets else self._rows(path, room)
             except Exception:
                 return
             columns = [[number] * len(contents), [*contents], [*contents.values()]]
             yield pa.record_batch(columns, _RESULT.names)
 
-    def _write(self, number: int) -> dict[str, bytes]:
-        path = self.paths[number]
+    def _sharing(self, paths: Sequence[RecordPath]) -> Sequence[RecordPath]:
+        paths = _with_records(paths)
+        # A writer logs what each slice's transform prints.
+        if self.targets or self.only_decodes or any(path.intake.sink_starts for path in paths):
+            return paths
+        transform = paths[0].new_transform()
+        return [replace(path, shared_transform=transform) for path in paths]
+
+    def _write(self, path: RecordPath, number: int) -> dict[str, bytes]:
         (cells,) = WriteTask(path, self.job_hash, self.targets[number])(_all_parts(path.intake))
         return {_REPORT: json.dumps(cells.to_pylist()[0]).encode()}
 
-    def _rows(self, number: int, room: int) -> tuple[dict[str, bytes], int]:
+    def _rows(self, path: RecordPath, room: int) -> tuple[dict[str, bytes], int]:
         """Return a slice's results, and how many bytes of `room` they leave."""
-        path, tally, parts = self.paths[number], Tally(), defaultdict[str, list[pa.Table]](list)
+        tally, parts = Tally(), defaultdict[str, list[pa.Table]](list)
         if self.only_decodes:
             path = replace(path, frame_transform=lambda records: {_TIME: records}, frame_clearing_sinks=list)
         for name, rows in path.rows(_all_parts(path.intake), tally):
@@ -166,7 +180,7 @@ class _DecodingTask:
     paths: Sequence[RecordPath]
 
     def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        for path in (self.paths[number] for number in _own_numbers(batches)):
+        for path in _with_records([self.paths[number] for number in _own_numbers(batches)]):
             time = pa.scalar(path.txn_time, pa.timestamp("us", "UTC"))
             for batch in Decoding(path.intake)(_all_parts(path.intake)):
                 yield batch.append_column(_TIME, pa.repeat(time, len(batch)))

@@ -185,28 +185,28 @@ def write_computed(spec: Pipeline, work: SliceWork, computed: Computed, ledger_u
             for sink in (each for each in sinks if each.name in computed.rows):
                 writer.write(sink, computed.rows[sink.name])
             votes = {name: vote_for([written] if written.rows else []) for name, written in writer.finish().items()}
-    return _vote_of_computed(spec, work, computed, votes, servers)
+    return _vote_of_computed(spec, work, computed, votes, servers, spec.code_hash)
 
 
 def compute_followers(
     spark: SparkSession, spec: Pipeline, works: Sequence[SliceWork], servers: Servers, clients: ClientPool | None = None
 ) -> dict[SliceToken, Output]:
     """Return the rows and votes of those followers of a batch that succeed in one job."""
-    computed = compute_small(spark, spec, works, servers, clients)
+    computed, code_hash = compute_small(spark, spec, works, servers, clients), spec.code_hash
     unwritten = dict.fromkeys((sink.name for sink in sinks_of(spec)), NOTHING)
     return {
-        work.token: Output(result.rows, _vote_of_computed(spec, work, result, unwritten, servers))
+        work.token: Output(result.rows, _vote_of_computed(spec, work, result, unwritten, servers, code_hash))
         for work in works
         if (result := computed.get(work.token))
     }
 
 
 def _vote_of_computed(
-    spec: Pipeline, work: SliceWork, computed: Computed, votes: dict[str, SinkVote], servers: Servers
+    spec: Pipeline, work: SliceWork, computed: Computed, votes: dict[str, SinkVote], servers: Servers, code_hash: str
 ) -> Vote:
     tally = computed.tally
     return replace(
-        vote_of(spec, work, votes, tally, computed.application_id),
+        vote_of(spec, work, votes, tally, computed.application_id, code_hash),
         absent=None if work.selection else _absent(spec, tally),
         reached=_reached(spec, work, tally, None, servers),
         seconds={"work": computed.seconds},

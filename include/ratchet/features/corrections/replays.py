@@ -31,6 +31,7 @@ from ratchet.features.kept import offline
 from ratchet.ledger import history
 from ratchet.ledger.database.name_lists import is_one_of
 from ratchet.ledger.database.prebuilt import Param, Prebuilt
+from ratchet.ledger.history import Move
 from ratchet.ledger.requests import among, within
 from ratchet.ledger.revisions import RevisionKind
 from ratchet.ledger.rows import PipelineState, Replay, Transaction
@@ -84,7 +85,8 @@ def enqueue(
     The requester's code version is stored. No process can tell which of two versions is newer, so a run uses its own
     code and reports a difference. The caller holds the pipeline's lock and has checked that replays are possible.
     """
-    added, c, kind = list[int](), replays.c, RevisionKind.of(releases=releases, periods=periods).noun
+    c, kind, code = replays.c, RevisionKind.of(releases=releases, periods=periods).noun, spec.code_hash
+    ids, new = dict[int, int](), list[dict[str, Any]]()
     dates = {} if periods is None else {_PERIODS: [[p.start.isoformat(), p.end.isoformat()] for p in periods]}
     txids = sorted(txids, reverse=fills.is_newest_first(conn, spec))
     if kind != "erasure":
@@ -100,7 +102,7 @@ def enqueue(
         partly_selected(conn, spec, txids, periods),
     )
     for txid in txids:
-        values: dict[str, Any] = {"who": who, "reason": why, "code_hash": spec.code_hash, "releases": releases}
+        values: dict[str, Any] = {"who": who, "reason": why, "code_hash": code, "releases": releases}
         values |= {"periods": periods if txid in partly else None, "accept_loss": accept_loss}
         existing, replay = entries.get((txid, kind)), entries.get((txid, "replay"))
         if kind == "release" and replay and replay.periods is None and replay.given_up is None:
@@ -122,13 +124,20 @@ def enqueue(
             _remove(conn, release)
         values["periods"] = to_ranges(values["periods"])
         if existing:
-            statement = update(replays).where(*_is(existing)).values(**values)
+            conn.execute(update(replays).where(*_is(existing)).values(**values))
+            ids[txid] = existing.id
         else:
-            statement = insert(replays).values(pipeline=spec.name, txid=txid, **values)
-        detail = {"code": spec.code_hash, _ENTRY: conn.scalar(statement.returning(c.id)), **dates}
-        added.append(txid)
-        _record(conn, spec.name, txid, who, why, ASKED if releases is None else RELEASE, **detail)
-    return sorted(added)
+            new.append({"pipeline": spec.name, "txid": txid, "late": False, **values})
+    if new:
+        inserting = insert(replays).returning(c.txid, c.id, sort_by_parameter_order=True)
+        ids |= {txid: number for txid, number in conn.execute(inserting, new)}
+    move, t = ASKED if releases is None else RELEASE, transactions.c
+    newest = select(transactions).where(t.pipeline == spec.name, within(t.txid, sorted(ids)), is_newest())
+    rows = Transaction.all(conn.execute(newest.order_by(t.txid).with_for_update())) if ids else []
+    history.record_all(
+        conn, [(row, [Move(who, move, {"why": why, "code": code, _ENTRY: ids[row.txid], **dates})]) for row in rows]
+    )
+    return sorted(ids)
 
 
 def _merged(entry: Replay, new: Mapping[str, Any]) -> dict[str, Any] | None:

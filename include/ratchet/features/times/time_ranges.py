@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from itertools import groupby
 
 from sqlalchemy import ColumnElement, Connection, Executable, and_, delete, exists, func, or_, select
 from sqlalchemy.dialects.postgresql import insert
@@ -55,17 +56,19 @@ def has_range(spec: Pipeline) -> ColumnElement[bool]:
     return exists().where(time_ranges.c.pipeline == transactions.c.pipeline, time_ranges.c.txid == transactions.c.txid)
 
 
-def store_from_votes(conn: Connection, row: Transaction) -> None:
-    """Store the time range of a prepared epoch, unless a slice voted before votes had timestamps."""
-    _insert_from_votes(conn, row.pipeline, row.txid, row.epoch)
+def store_from_votes(conn: Connection, *rows: Transaction) -> None:
+    """Store the time ranges of consecutive prepared transactions, unless a slice voted before votes had timestamps."""
+    for epoch, same in groupby(rows, lambda row: row.epoch):
+        txids = [row.txid for row in same]
+        _insert_from_votes(conn, rows[0].pipeline, txids[0], txids[-1], epoch)
 
 
 @Prebuilt
-def _insert_from_votes(pipeline: Param, txid: Param, epoch: Param) -> Executable:
+def _insert_from_votes(pipeline: Param, first: Param, last: Param, epoch: Param) -> Executable:
     s = slices.c
     query = (
         select(s.pipeline, s.txid, func.min(s.earliest), func.max(s.latest))
-        .where(s.pipeline == pipeline, s.txid == txid, s.epoch == epoch)
+        .where(s.pipeline == pipeline, s.txid.between(first, last), s.epoch == epoch)
         .group_by(s.pipeline, s.txid)
         .having(func.bool_and((s.records == 0) | s.earliest.is_not(None)))
     )

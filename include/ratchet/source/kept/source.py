@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 import pyarrow as pa
+from sqlalchemy import Connection
 
 from ratchet.errors import IncompleteRead
 from ratchet.ledger.connection import Ledger
@@ -29,13 +31,22 @@ class KeptSource:
 
         Raises KeptRecordsDamaged, LedgerUnreachable, or IncompleteRead if the manifest has changed.
         """
-        manifest = self.manifest
+        with self.connect() as conn:
+            yield from coalesce(self.read_in(conn, part))
+
+    @contextmanager
+    def connect(self) -> Generator[Connection]:
         with Ledger(self.ledger_url, name="ratchet kept records") as ledger, ledger.snapshot() as conn:
-            if manifest.kept_at is not None:
-                current = kept.manifest(conn, manifest.pipeline, manifest.txid)
-                if current is None or current.contents != manifest.contents:
-                    raise IncompleteRead(
-                        f"{manifest.pipeline}: kept records of transaction {manifest.txid} were erased or deleted "
-                        "while they were read. The slice can be retried."
-                    )
-            yield from coalesce(reader.read(conn, manifest, self.ranges, part))
+            yield conn
+
+    def read_in(self, conn: Connection, part: Sequence[OffsetRange]) -> Iterator[pa.RecordBatch]:
+        """Like `read`, in the caller's snapshot."""
+        manifest = self.manifest
+        if manifest.kept_at is not None:
+            current = kept.manifest(conn, manifest.pipeline, manifest.txid)
+            if current is None or current.contents != manifest.contents:
+                raise IncompleteRead(
+                    f"{manifest.pipeline}: kept records of transaction {manifest.txid} were erased or deleted "
+                    "while they were read. The slice can be retried."
+                )
+        yield from reader.read(conn, manifest, self.ranges, part)

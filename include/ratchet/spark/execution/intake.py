@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import cache
@@ -93,6 +93,8 @@ class Intake:
     mirrored: bool = False
     selection: RecordSelection | None = None
     txn_time: datetime | None = None
+    prefetched: Callable[[Sequence[OffsetRange]], Iterator[pa.RecordBatch]] | None = None
+    """Yields a part's records, if the task has already read them."""
 
     @classmethod
     def of(
@@ -171,7 +173,7 @@ class Intake:
         for numbers in inputs:
             for number in numbers.column(0).to_pylist():
                 if self.parts[number]:
-                    yield from self._part(self.parts[number], tally)
+                    yield from self.read_part(self.parts[number], tally)
                 tally.parts.add(number)
 
     def keeping(
@@ -186,10 +188,11 @@ class Intake:
         if chunks:
             tally.kept = chunks.finish()
 
-    def _part(self, ranges: Sequence[OffsetRange], tally: Tally) -> Iterator[pa.RecordBatch]:
+    def read_part(self, ranges: Sequence[OffsetRange], tally: Tally) -> Iterator[pa.RecordBatch]:
         """Yield a part's records. Raises IncompleteRead if the reader stops before the end of a range."""
-        if stored := self.letters or self.kept:
-            for batch in stored.read(ranges):
+        stored = self.letters or self.kept
+        if read := self.prefetched or (stored.read if stored else None):
+            for batch in read(ranges):
                 tally.read(batch)
                 yield batch
             return

@@ -40,6 +40,8 @@ class RecordPath:
     """Returns the sinks in which that transform follows a truncation."""
     probes: bool = True
     """Whether the transform is probed for results that depend on the batch."""
+    shared_transform: Callable[[pa.Table], dict[str, pa.Table]] | None = None
+    """An Arrow transform that several slices use in turn, so that it is probed only once."""
 
     @classmethod
     def of(cls, spec: Pipeline, intake: Intake, work: SliceWork) -> RecordPath:
@@ -57,9 +59,7 @@ class RecordPath:
         A `writer` stores the records that the slice keeps, and the declared sinks' rows are then normalized for it.
         """
         intake = self.intake
-        transform = self.frame_transform or transform_of(
-            self.spec, intake.topics, intake.servers.endpoints, intake.sink_starts, printed, self.probes
-        )
+        transform = self.frame_transform or self.shared_transform or self.new_transform(printed)
         for opened in intake.opened(inputs, tally, writer):
             # A job plans a DataFrame transform even if no record is valid.
             if opened.rows.num_rows or self.frame_transform:
@@ -72,6 +72,12 @@ class RecordPath:
             if opened.dead.num_rows:
                 yield DEAD_LETTERS, letters(opened.dead)
         tally.add_clearing_sinks(self._clearing_sinks)
+
+    def new_transform(self, printed: Printed | None = None) -> Callable[[pa.Table], dict[str, pa.Table]]:
+        intake = self.intake
+        return transform_of(
+            self.spec, intake.topics, intake.servers.endpoints, intake.sink_starts, printed, self.probes
+        )
 
     def _check_keys(self, good: pa.Table, outputs: Mapping[str, pa.Table], signs: Sightings) -> None:
         if not (change := mirror_keys.first_change(signs)):

@@ -9,15 +9,25 @@ from ratchet.spark.execution.tally import Tally
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
 
-def vote_of(spec: Pipeline, work: SliceWork, sinks: dict[str, SinkVote], tally: Tally, application: str) -> Vote:
-    """Return the vote without what only a Spark job knows: the positions reached in Kafka, and its timings."""
+def vote_of(
+    spec: Pipeline,
+    work: SliceWork,
+    sinks: dict[str, SinkVote],
+    tally: Tally,
+    application: str,
+    code_hash: str | None = None,
+) -> Vote:
+    """Return the vote without what only a Spark job knows: the positions reached in Kafka, and its timings.
+
+    `code_hash` saves computing the spec's.
+    """
     return Vote(
         records=sum(tally.records.values()),
         ranges=work.ranges,
         sinks=sinks,
         dead_letters=sinks[DEAD_LETTERS].rows,
         reached={},
-        code_hash=spec.code_hash,
+        code_hash=code_hash or spec.code_hash,
         application_id=application,
         seconds={},
         cut=tally.cut,

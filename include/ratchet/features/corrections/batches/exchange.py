@@ -57,8 +57,9 @@ class Exchange:
         keyed = {sink.name for sink in self._spec.sinks if sink.derived_from}
         keyed |= {name for name, rows in self._results.rows.items() if rows.sink.key_columns}
         for name in keyed:
+            common = _without_changes(commit.row.txid, commit.applied[name])
             for applied in self._applied.values():
-                applied[name] = _without_changes(commit.row.txid, commit.applied[name]) | applied.get(name, {})
+                applied[name] = common | applied.get(name, {})
         rows = ledger_rows.store(commit.conn, commit.row, self._results, self._applied)
         commits = [
             Commit(conn=commit.conn, state=commit.state, row=row, original=basis.history[0], applied=applied)

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from sqlalchemy import Connection, column, delete, func, insert, literal, select, tuple_, update
-from sqlalchemy.dialects.postgresql import JSONB
+from sqlalchemy import Connection, delete, insert, literal, select, tuple_, update
 
 from ratchet.features.corrections.batches.results import Result, Results
 from ratchet.features.times import time_ranges
 from ratchet.ledger import history, row_chunks, steps
+from ratchet.ledger.database.bulk import as_table, insert_all
 from ratchet.ledger.history import Move
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import replays, slices, transactions
@@ -27,14 +27,13 @@ def store(conn: Connection, lead: Transaction, results: Results, applied: Mappin
     members, pipeline = results.members, lead.pipeline
     rows = _insert_revisions(conn, lead, [_own_columns(each, applied[each.follower.txid]) for each in members])
     times = {"tried_at": rows[0].opened_at, "voted_at": rows[0].prepared_at}
-    conn.execute(insert(slices), [_slice(each) | times for each in members])
-    for row in rows:
-        time_ranges.store_from_votes(conn, row)
+    insert_all(conn, slices, [_slice(each) | times for each in members])
+    time_ranges.store_from_votes(conn, *rows)
     row_chunks.discard_sinks(conn, pipeline, rows[0].txid, rows[-1].txid, list(results.rows))
     for each in results.rows.values():
         each.store_chunks(conn)
     steps.record(conn, *rows)
-    history.record_new(conn, [(row, [*_moves(lead, row, each)]) for row, each in zip(rows, members, strict=True)])
+    history.record_all(conn, [(row, [*_moves(lead, row, each)]) for row, each in zip(rows, members, strict=True)])
     entries = [each.follower.basis.entry.id for each in members]
     conn.execute(delete(replays).where(replays.c.pipeline == pipeline, replays.c.id.in_(entries)))
     return rows
@@ -45,8 +44,8 @@ def _own_columns(result: Result, applied: _Applied) -> dict[str, Any]:
     return {
         "txid": work.token.txid,
         "epoch": work.token.epoch,
-        "txn_time": work.txn_time.isoformat(),
-        "opened_at": result.follower.opened_at.isoformat(),
+        "txn_time": work.txn_time,
+        "opened_at": result.follower.opened_at,
         "records": result.vote.records,
         "verdict": result.verdict or None,
         "applied": applied,
@@ -55,9 +54,7 @@ def _own_columns(result: Result, applied: _Applied) -> dict[str, Any]:
 
 def _insert_revisions(conn: Connection, lead: Transaction, own: list[dict[str, Any]]) -> list[Transaction]:
     """Copy the lead's row for each follower, and take the copies through the states that the ledger demands."""
-    c = transactions.c
-    columns = (column(name, c[name].type) for name in own[0])
-    given = func.jsonb_to_recordset(literal(own, JSONB)).table_valued(*columns).render_derived(with_types=True)
+    c, given = transactions.c, as_table(transactions, own)
     fixed = {"state": State.OPEN.value, "claim": 1, "claim_ended": True, "failures": 0}
     values = {**dict(c.items()), **dict(given.c.items()), **{name: literal(each) for name, each in fixed.items()}}
     copies = select(*(values | {"prepared_at": c.committed_at}).values()).join_from(transactions, given, is_row(lead))
