@@ -44,5 +44,5 @@ def versioned_spec(
     spec = build_spec(name, sink, topic, re.sub(r"\(\w+\) from \w+", "", columns), "")
     if sink == "first":
         totals = Accumulate(f"{name}_totals", of=f"{name}_rows", key="account string", sum="score int")
-        changes["sinks"] = (*spec.sinks, totals)
+        changes["sinks"] = [*spec.sinks, totals]
     return spec.model_copy(update={**changes, "source": Topic(topic, value=Json(columns))})
