@@ -11,6 +11,7 @@ from ratchet.spark.execution.tally import Tally
 from ratchet.spark.execution.vote import vote_of
 from ratchet.spark.losses import report
 from ratchet.spec.pipeline import DEAD_LETTERS
+from ratchet.testing.run import in_test
 
 
 def computing_in(box):
@@ -26,6 +27,7 @@ def computing_in(box):
     return compute
 
 
+@in_test()
 def _output(box, work):
     tally, parts, (path, inputs) = Tally(), defaultdict(list), box._path(work)
     for name, rows in path.rows(iter([inputs]), tally):

@@ -57,12 +57,14 @@ def attribute(
     own = [row for row in revisions if row.txid not in shared or (request and row.run_id == request.run_id)]
     own_keys = {(row.txid, row.revision) for row in own}
     parts: dict[str, list[tuple[int, RowChanges]]] = {}
-    included, omitted = dict[str, set[int]](), dict[str, set[int]]()
+    included, omitted, batched = (dict[str, set[int]]() for _ in range(3))
     for row in revisions:
         by_sink = combined_changes(spec, [row])
         event_dates = {day for c in by_sink.values() if c.column and c.column.is_event_time for day in c.dates}
         for sink, whole in by_sink.items():
-            if whole.counted_with in txids:
+            if whole.counted_with:
+                if whole.counted_with not in txids:
+                    batched.setdefault(sink, set()).add(row.txid)
                 continue
             part = _of_own_dates(whole, request, event_dates) if request and row.txid in shared else whole
             if part is None and (row.txid, row.revision) not in own_keys:
@@ -78,11 +80,12 @@ def attribute(
         if is_bounded and (least := _fewest_rows(parts[sink.name], sink.key_names)):
             total = replace(total, rows=least)
             lower_bounds.add(sink.name)
-        if total.changed is not False or sink.name not in omitted:
+        if total.changed is not False or sink.name not in omitted | batched:
             changes[sink.name] = total
     remarks = [
         *_remark(included, "The counts of {} include this Backfill's other dates in {}."),
         *_remark(omitted, "The changes to {} in {} span several dates, and are in the notes of other runs."),
+        *_remark(batched, "The changes to {} in {} are in the note of the run that replayed them with earlier ones."),
     ]
     return Attribution(revisions=own, changes=changes, lower_bounds=frozenset(lower_bounds), remarks=remarks)
 

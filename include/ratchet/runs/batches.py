@@ -36,7 +36,7 @@ class Batches:
         self._compute = compute if selection.is_possible(spec) else None
         self._wanted: set[int] | None = None
         self._started: dict[Claim, tuple[Sequence[Follower], Callable[[], Outputs]]] = {}
-        self._pause, self._next_pause = 0, 1
+        self._limit, self._pause, self._next_pause = selection.MAX_TRANSACTIONS, 0, 1
 
     def start(self, begun: Begun) -> bool:
         """Start the followers of a claim, unless that was done, and return whether it has any."""
@@ -48,15 +48,20 @@ class Batches:
 
     def finish(self, begun: Begun) -> Computed:
         """Return the followers up to the first that has failed."""
-        followers, wait = self._started.pop(begun.claim)
+        followers, wait = self._started[begun.claim]
         outputs = wait()
-        done = list(takewhile(lambda each: each.work.token in outputs, followers))
-        if done:
-            self._next_pause = 1
-        elif followers:
-            # Some transforms can never share a job, so such attempts become rare.
-            self._pause, self._next_pause = self._next_pause, 4 * self._next_pause
+        done = takewhile(lambda each: each.work.token in outputs, followers)
         return [(each, self._reported(each.work, outputs[each.work.token])) for each in done]
+
+    def end(self, claim: Claim, committed: int) -> None:
+        """Adapt to the number of followers that were committed. Some pipelines' batches fail again and again."""
+        if not (planned := len(self._started.pop(claim)[0])):
+            return
+        self._limit = min(2 * (self._limit if committed == planned else committed + 1), selection.MAX_TRANSACTIONS)
+        if committed:
+            self._next_pause = 1
+        else:
+            self._pause, self._next_pause = self._next_pause, 4 * self._next_pause
 
     def _reported(self, work: SliceWork, output: Output) -> Output:
         """Log the schema drift, as an attempt would."""
@@ -76,7 +81,7 @@ class Batches:
             lead = read_transaction(conn, spec.name, claim.txid, claim.revision)
             followers = selection.followers_of(conn, spec, state, lead, wanted, attempt_hooks(spec))
         # One follower would need a job of its own anyway.
-        return followers if len(followers) > 1 else ()
+        return followers[: self._limit] if len(followers) > 1 else ()
 
     def _wanted_txids(self, conn: Connection) -> set[int]:
         """A keyed sink has only a batch's net change, which could not be divided among the notes of several runs."""

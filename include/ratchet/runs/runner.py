@@ -6,7 +6,7 @@ It never needs a further run to start, so any number of requests finish under an
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
@@ -201,13 +201,15 @@ class Runner:
                     if lookahead:
                         claim = partial(self._claim_ahead, request, begun, followers, ahead, batches)
                         lookahead.fill(self.spec, begun, ahead, commits, claim)
-                    reread = self._commit(request, begun.claim, followers, opens, commits)
+                    reread, txids = self._commit(request, begun.claim, followers, opens, commits)
+                    batches.end(begun.claim, len(txids[1:]))
                 except (Fenced, Refused) as error:
                     # An overlapping attempt of this task shares its claims.
                     if isinstance(error, Refused) and not was_lost(self.ledger, begun.claim):
                         raise
                     get_logger().warning(str(error))
                     ahead.clear()
+                    batches = Batches(self.ledger, self.spec, request, compute)
                     continue
                 idle_rounds, commits = 0, commits + 1
                 if not ahead:
@@ -359,8 +361,10 @@ class Runner:
             return progress.pending == (claim.txid,) and not progress.is_loading
         return not progress.pending and request.is_loaded(claim.txid)
 
-    def _commit(self, request: Request, claim: Claim, followers: Computed, opens: Open, commits: int) -> Request | None:
-        """Commit and end a claim. Returns the stored request if there was a database transaction to read it in.
+    def _commit(
+        self, request: Request, claim: Claim, followers: Computed, opens: Open, commits: int
+    ) -> tuple[Request | None, Sequence[int]]:
+        """Commit and end a claim, and return the stored request, if it was read, and the committed txids.
 
         Lake copies may lag, because the run's commit task delivers the rest.
         """
@@ -369,7 +373,7 @@ class Runner:
         outcome = commit(self.ledger, self.spec, claim, opens, logs, may_lag=True, followers=followers)
         log.info(outcome.message)
         if not isinstance(outcome, Committed):
-            return None
+            return None, ()
         log.info(f"The commit and any deliveries took {monotonic() - started:.2f} s.")
         if followers or (claim.revision and (commits + 1) % _SUMMARIZE_COMMITS == 0):
             summaries.summarize(self.ledger, self.spec)
@@ -380,7 +384,7 @@ class Runner:
             if followers or (claim.revision and commits % (len(request.txids) // _PROGRESS_LINES + 1) == 0):
                 queued = replays.count_queued(conn, self.spec.name, request.txids)
                 log.info(f"Replays not started yet: {queued:,} of {len(request.txids):,}.")
-            return requests.of_run(conn, self.spec.name, self.run)
+            return requests.of_run(conn, self.spec.name, self.run), outcome.txids
 
 
 def _is_replay(begun: Begun | Skipped) -> bool:

@@ -1,23 +1,30 @@
 """Small replays are committed in batches, with the results that they would have one by one."""
 
 from collections import Counter
+from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from random import Random
 
 import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
+from deltalake import DeltaTable
 
 from ratchet import Accumulate, Append, Condition, DeltaLake, First, Json, MaxDeadLetters, Pipeline, Topic, Upsert
 from ratchet.errors import Refused, TransformError
 from ratchet.features.corrections.batches import ledger_rows
 from ratchet.ledger import announcements
+from ratchet.ledger.times.time_range import Period
 from ratchet.ledger.transactions import read_transaction
+from ratchet.operate.deletion.erase_records import erase_records
 from ratchet.operate.replays import replay
+from ratchet.runs.lookahead import Lookahead
 from ratchet.status.figures import figures_of
 from ratchet.testing import Record
 from tests.batches import computing_in
 from tests.ledger.replays.test_backfills import AUDIT, Runs, day
+from tests.proof.kept_records import batch_at
 
 COLUMNS = "k bigint not null, v bigint, at timestamp"
 SOURCE = Topic("t", key=Json("k bigint not null"), value=Json("v bigint, at timestamp"))
@@ -111,10 +118,7 @@ def test_sinks_equal_an_independent_computation(postgres, options):
 
 @pytest.mark.slow
 def test_dates_and_copies_follow(postgres, tmp_path):
-    from deltalake import DeltaTable
-
-    copied = SINKS["lasts"].model_copy(update={"to": (DeltaLake(str(tmp_path / "lasts")),)})
-    with Runs(declare(SINKS["rows"], copied), postgres.ledger_url, deliver=True) as box:
+    with Runs(declare(SINKS["rows"], with_copy(tmp_path)), postgres.ledger_url, deliver=True) as box:
         load(
             box,
             [[record(k, v), record(k + 10, w, k + 2)] for k, (v, w) in enumerate([(0, 0), (-1, 0), (3, 4), (5, 0)])],
@@ -213,13 +217,129 @@ def test_other_history_ends_a_batch(postgres):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["condition", "copied append"])
+@pytest.mark.parametrize("kind", ["condition", "copied append", "timeout"])
 def test_interfaces_that_take_one_transaction(postgres, tmp_path, kind):
     sink = SINKS["rows"].model_copy(
         update={"to": (DeltaLake(str(tmp_path / "rows")),)} if kind == "copied append" else {}
     )
     gates = [Condition("always", "true")] * (kind == "condition")
-    with Runs(declare(sink, gates=gates), postgres.ledger_url, deliver=True) as box:
+    with Runs(
+        declare(sink, gates=gates, timeout_seconds=600 if kind == "timeout" else None),
+        postgres.ledger_url,
+        deliver=True,
+    ) as box:
         load(box, singles(1, 2, 3))
         backfill(box)
         assert leads(box) == [1, 2, 3]
+
+
+def with_copy(tmp_path):
+    return SINKS["lasts"].model_copy(update={"to": (DeltaLake(str(tmp_path / "lasts")),)})
+
+
+@pytest.mark.slow
+def test_erasure_of_a_follower_clears_the_log_of_its_lead(postgres, tmp_path):
+    with Runs(declare(with_copy(tmp_path), keep_records="forever"), postgres.ledger_url, deliver=True) as box:
+        load(box, [[record(k, 1)] for k in (1, 2, 777, 4)])
+        runner = box.backfill(1)
+        runner.begin()
+        runner.work(box.process, box._open, compute=computing_in(box))
+        erase_records(box._ledger, box.spec, {"k": "777"}, *AUDIT)
+        box.commit()
+        box.maintain()
+        assert leads(box) == [1, 3] and pairs(box, "lasts") == [(1, 10), (2, 10), (4, 10)]
+        assert box.query("select from ratchet.exchanged where key = '{777}'") == []
+
+
+@pytest.mark.slow
+def test_copy_gets_the_followers_without_the_log_of_changed_keys(postgres, tmp_path):
+    with Runs(declare(with_copy(tmp_path)), postgres.ledger_url, deliver=True) as box:
+        load(box, singles(1, 2, -3, 4))
+        runner = box.backfill(1)
+        runner.begin()
+
+        def open_or_fail(*arguments):
+            if box.replayed():
+                raise KeyboardInterrupt
+            return box._open(*arguments)
+
+        with suppress(KeyboardInterrupt):
+            runner.work(box.process, open_or_fail, compute=computing_in(box))
+        # An erasure by key does this.
+        box.query("delete from ratchet.exchanged where changed and key = '{0}'")
+        box.query("update ratchet.destinations set lags_until = null")
+        box.maintain()
+        copy = DeltaTable(tmp_path / "lasts").to_pyarrow_table().to_pylist()
+        assert leads(box) == [1] and sorted((row["k"], row["v"]) for row in copy) == [(0, 10), (1, 20), (3, 40)]
+
+
+@pytest.mark.slow
+def test_note_of_a_run_whose_replays_followed_another(postgres):
+    with Runs(declare(SINKS["lasts"]), postgres.ledger_url) as box:
+        load(box, [[record(k, 1, number)] for k, number in enumerate([1, 1, 2, 2, 2])])
+        since, wide = box.query("select now()")[0]["now"], box.runner("wide")
+        wide.submit(wide.plan_period(Period(day(1), day(3)), since, load=True), "a test")
+        narrow = box.backfill(2, since)
+        wide.begin()
+        wide.work(box.process, box._open, compute=computing_in(box))
+        assert "lasts: 5 rows changed" in box.settle(wide)[1]
+        succeeded, note = box.complete(narrow)
+        assert succeeded and "The changes to lasts in transactions 3 to 5 are in the note of the run that" in note
+
+
+@pytest.mark.slow
+def test_next_batch_is_computed_before_a_commit(postgres, monkeypatch):
+    monkeypatch.setattr("ratchet.features.corrections.batches.selection.MAX_TRANSACTIONS", 2)
+    with Runs(declare(SINKS["firsts"]), postgres.ledger_url) as box:
+        load(box, singles(*range(10)))
+        runner, committed_before = box.backfill(1), {}
+
+        def compute(lead, works):
+            committed_before[lead.claim.txid] = len(box.replayed())
+            return computing_in(box)(lead, works)
+
+        runner.begin()
+        runner.work(box.process, box._open, lookahead=Lookahead(lambda *_: None, shares_jobs=True), compute=compute)
+        assert committed_before == {1: 0, 4: 0, 7: 3} and leads(box) == [1, 4, 7, 10]
+        assert pairs(box, "firsts") == [(k, 10 * k) for k in range(10)] and box.settle(runner)[0]
+
+
+class TwoPartitions(Runs):
+    """A record is in partition 1 if its value is odd."""
+
+    def _partition_of(self, record):
+        return record.value["v"] % 2
+
+    def _topic(self, *_):
+        offsets = super()._topic()
+        return replace(offsets, beginning={0: 0, 1: 0}, stable={0: 0, 1: 0} | dict(offsets.stable))
+
+    def _fetch(self, work):
+        positions = [(r.partition, at) for r in work.ranges for at in range(r.from_offset, r.until_offset)]
+        return batch_at({(p, at): self._records[at] for p, at in positions if self._partitions[at] == p})
+
+
+def to_one_key(records: pa.Table) -> dict[str, pa.Table]:
+    keys = pc.if_else(pc.greater_equal(records["v"], 100), pa.scalar(99, pa.int64()), records["k"])
+    return {"lasts": records.set_column(records.column_names.index("k"), "k", keys)}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("values", "replayed"),
+    [([2, 100, 4, 101, 6], (1, 5)), ([2, 4, 100, 6, 8], (1, 4)), ([2, 4, 100, 6, 8], (2, 5))],
+    ids=["within the batch", "after it", "before it"],
+)
+def test_key_must_stay_in_one_partition(postgres, values, replayed):
+    transactions = singles(*values)
+    for outside in {1, 5} - {*replayed}:
+        transactions[outside - 1] = [record(99, 1)]
+    with TwoPartitions(declare(SINKS["lasts"]), postgres.ledger_url) as box:
+        load(box, transactions)
+        box.deploy(box.spec.model_copy(update={"transform": f"{__name__}:to_one_key"}))
+        replay.ask(box._ledger, box.spec, *replayed, *AUDIT)
+        runner = box.runner("queue")
+        runner.begin(drains=True, replay_first=True)
+        with pytest.raises(Refused, match="key 99 is in partition"):
+            runner.work(box.process, box._open, compute=computing_in(box))
+        assert box.verify() == []

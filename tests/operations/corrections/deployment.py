@@ -23,6 +23,7 @@ from ratchet import Condition
 from ratchet.errors import RatchetError, RecordsLost, ReplayLoss
 from ratchet.features.attempts import process_slice, take_try
 from ratchet.features.commits import commit
+from ratchet.ledger.requests import Request
 from ratchet.ledger.times.time_range import Period, union
 from ratchet.ledger.work import OffsetRange, Run, SliceWork
 from ratchet.operate.replays import time_scan
@@ -36,6 +37,7 @@ from ratchet.source.offsets import TopicOffsets
 from ratchet.status import gaps
 from ratchet.status.versions import summaries
 from ratchet.testing import Endpoint, Sandbox, sandbox
+from tests.batches import computing_in
 from tests.cursor_reader import CursorReaders
 from tests.operations.shortcuts import shortcuts
 from tests.proof.kept_records import SimulatedKafka, batch_at
@@ -175,6 +177,19 @@ class Deployment(Sandbox):
                 errors.append(error)
             settle(self._ledger, self.spec, runner.run, succeeded=not reason, reason=reason)
 
+    def drain_queue(self) -> bool:
+        """Start a run that takes all queued replays, in batches where it can, and return whether it succeeds."""
+        runner = self._runner()
+        with suppress(ReplayLoss, RecordsLost):
+            if isinstance(begun := runner.begin(drains=True, replay_first=True), Begun):
+                self._commit(begun)
+            elif isinstance(begun, Request):
+                runner.work(self._process, self._open, between=self.observe, compute=computing_in(self))
+        if request := runner.request():
+            return finish(self._ledger, self.spec, runner.run, request).succeeded
+        row = settle(self._ledger, self.spec, runner.run, succeeded=False, reason="the run ended").row
+        return row is None or not row.is_unfinished
+
     def scanned(self, day: int) -> Period:
         period = Period(midnight(day), midnight(day + 1))
         time_scan.scan(self._ledger, self.spec, {}, period, lambda _: None)
@@ -193,7 +208,7 @@ class Deployment(Sandbox):
             if isinstance(begun := runner.begin(), Begun):
                 self._commit(begun)
             else:
-                runner.work(self._process, self._open, between=self.observe)
+                runner.work(self._process, self._open, between=self.observe, compute=computing_in(self))
         return finish(self._ledger, self.spec, runner.run, runner.request())
 
     # Reading
@@ -201,7 +216,7 @@ class Deployment(Sandbox):
     def observe(self) -> None:
         """Note the new commits, take a snapshot, and compare it with the history."""
         query = "select txid, revision, releases from ratchet.transactions where state = 'COMMITTED'"
-        for txid, revision, releases in map(dict.values, self.select(f"{query} order by committed_at")):
+        for txid, revision, releases in map(dict.values, self.select(f"{query} order by committed_at, txid")):
             if (txid, revision) not in self._commits:
                 self._commits.add((txid, revision))
                 if revision and releases is None and self.history.asked.days:
@@ -211,6 +226,10 @@ class Deployment(Sandbox):
                     )
                 assertions.check_no_loss(self.history, txid, self.code, is_release=releases is not None)
                 self.history.commit(txid, self.code, is_release=releases is not None)
+        followers = (
+            "select from ratchet.events where move = 'COMMITTED' and revision > 0 and detail->>'why' ~ '^together'"
+        )
+        self.compared["followers"] = len(self.select(followers))
         self.snapshots.append(self._snapshot())
         self._cursors.refresh(self._reader, self.code.sinks)
         self.history.partly_filled &= {sink for sink, gap in self.now.gaps.items() if gap}

@@ -21,10 +21,10 @@ from .steps import COMPLETE, Operator
 STEPS = (
     *("load", "void", "close_day", "expire", "merge_deltas", "change", "add_sink", "accept_gap", "reload_route"),
     *("remove_route", "replay_one", "replay_stale", "release_letters", "backfill", "erase_customer"),
-    *("erase_kafka_key", "erase_from_sink", "replay_day", "overlap_backfills"),
+    *("erase_kafka_key", "erase_from_sink", "replay_day", "overlap_backfills", "load_several", "replay_range"),
 )
 CHECKS = "deleted keys", "erased customers", "erased keys", "changed dates", "partial replays", "complete sequences"
-CHECKS += CursorReaders.CHECKS
+CHECKS += ("followers", *CursorReaders.CHECKS)
 MAX_SINKS = 6
 Choice = tuple[float, str, Iterable[tuple]]
 """A weight, a step and its possible arguments."""
@@ -48,7 +48,9 @@ def run_sequence(servers: Servers, steps: int, seed: int) -> Result:
             for number in range(steps):
                 choices = [*_choices(operator, random, obstacles), *(_obstacles(operator) if obstacles else ())]
                 calls = [(weight, step, each) for weight, step, options in choices if (each := list(options))]
-                weights = [weight * emphasis[step] * (number > 1 or step == "load") for weight, step, _ in calls]
+                weights = [
+                    weight * emphasis[step] * (number > 1 or step.startswith("load")) for weight, step, _ in calls
+                ]
                 ((_, step, options),) = random.choices(calls, weights)
                 outcome = operator.perform(step, *random.choice(options))
                 result.outcomes[step, outcome] += 1
@@ -146,6 +148,10 @@ def _choices(op: Operator, random: Random, obstacles: bool) -> Iterator[Choice]:
     orders = tuple(_order(op, random, obstacles, day) for _ in range(random.randint(2, 7)))
     txids, loaded = set(history.txids.values()), {history.txids[offset] for offset in history.processed}
     yield (8 if len(op.kept_txids()) < 4 else 2), "load", [orders]
+    small = tuple(tuple(_order(op, random, obstacles, day) for _ in range(random.randint(1, 3))) for _ in range(3))
+    yield 3 * (len(txids) < 8), "load_several", [small]
+    last = max(loaded, default=0)
+    yield 5, "replay_range", [(first, last) for first in loaded if first < last - 1 and loaded >= {*range(first, last)}]
     yield 0.8, "void", [orders]
     yield 3 * (code.closes and op.first_open_day < 2), "close_day", [()]
     yield (

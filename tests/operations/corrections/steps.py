@@ -68,6 +68,9 @@ class Operator(Deployment):
         assert len(self.history.orders) - 1 in self.history.processed, f"the records were not loaded: {errors}"
         return not errors
 
+    def load_several(self, *transactions: tuple[Order, ...]) -> bool:
+        return all([self.load(*orders) for orders in transactions])
+
     def void(self, *orders: Order) -> bool:
         self._send(orders)
         actions.void(self._ledger, self.spec, self.prepare(), *AUDIT)
@@ -142,6 +145,12 @@ class Operator(Deployment):
         if accept_loss:
             self._accept_loss(txid)
         return not self.run_all()
+
+    def replay_range(self, first: int, last: int) -> bool:
+        result = replay.ask(self._ledger, self.spec, first, last, *AUDIT, offsets=self._topic)
+        self.history.asked.txids.update(range(first, last + 1))
+        is_drained = self.drain_queue()
+        return not (self.run_all() or result.problems) and is_drained
 
     def replay_stale(self, accept_loss: bool = False) -> bool:
         with self._ledger.snapshot() as conn:

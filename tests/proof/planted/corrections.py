@@ -8,6 +8,24 @@ bug = partial(plant, layers=("corrections", "schedules"))
 
 PLANTS = [
     bug(
+        "half of a batch keeps its old rows",
+        "sinks/append_only.py",
+        "between(of.txid + 1, of.last_txid)",
+        "between(of.txid + 1, (of.txid + of.last_txid) // 2)",
+    ),
+    bug(
+        "a batch's rows are committed before its followers",
+        "features/corrections/commit.py",
+        "        batch.record(commit, hooks)",
+        "        conn.exec_driver_sql('commit; begin')\n        batch.record(commit, hooks)",
+    ),
+    bug(
+        "a follower that was requested again keeps its earlier result",
+        "features/corrections/replays.py",
+        "any(each.is_whole for each in stored)",
+        "False",
+    ),
+    bug(
         "compaction passes a lagging copy",
         "features/retention/compact.py",
         "steps.delivered_until(conn, line)",

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
 from ratchet.destinations import row_ids
 from ratchet.destinations.lake import OPTIMIZE_DAG, Lake
@@ -18,13 +18,15 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.gaps import Gap, GapCause
 from ratchet.ledger.records import record_erasures
 from ratchet.ledger.records.record_erasures import NO_TRANSACTION, Entry
+from ratchet.ledger.requests import among
 from ratchet.ledger.rows import DestinationRow
-from ratchet.ledger.schema import SCHEMA
+from ratchet.ledger.schema import SCHEMA, transactions
 from ratchet.ledger.transactions import lock_pipeline, lock_rows, read_line
 from ratchet.ledger.work import counted
 from ratchet.sinks import erasures
 from ratchet.sinks.lookup import totals_of
 from ratchet.sinks.revisions import exchanged
+from ratchet.sinks.revisions.row_changes import RowChanges
 from ratchet.sinks.schema import validation
 from ratchet.sinks.totals import key_log
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -73,11 +75,12 @@ def complete(ledger: Ledger, spec: Pipeline) -> list[str]:
         if steps.behind(conn, state) or any(_deliveries(conn, name, spec, entries)):
             return []
         txids = sorted({entry.txid for entry in entries} - {NO_TRANSACTION})
-        exchanged.forget_txids(conn, name, txids)
+        logs = _with_leads(conn, name, txids)
+        exchanged.forget_txids(conn, name, logs)
         erasures.forget_erased_keys(conn, name)
         for totals in totals_of(spec):
             by_key = erasures.sums_by_txid(conn, name, totals.parent.table, 1, state.head)
-            key_log.forget_deleted(conn, totals, [*txids, *by_key])
+            key_log.forget_deleted(conn, totals, [*logs, *_with_leads(conn, name, sorted(by_key))])
         steps.clear_refusals(conn, name)
         lakes = _changed_lakes(conn, spec, entries)
         record_erasures.mark_complete(conn, name, state.step, lakes)
@@ -89,6 +92,14 @@ def complete(ledger: Ledger, spec: Pipeline) -> list[str]:
     if lakes:
         return [f"{subject} is delivered, but old files of {', '.join(lakes)} still hold the rows"]
     return [f"{subject} is complete"]
+
+
+def _with_leads(conn: Connection, pipeline: str, txids: Sequence[int]) -> list[int]:
+    """Add the leads of the batches that have replayed these transactions, because they log their changed keys."""
+    c = transactions.c
+    query = select(c.applied).where(c.pipeline == pipeline, among(c.txid, txids), c.revision > 0)
+    results = (result for applied in conn.scalars(query) if applied for result in applied.values())
+    return sorted({*txids, *filter(None, (RowChanges.from_applied(each).counted_with for each in results))})
 
 
 def kept_records_name(spec: Pipeline | None) -> str:

@@ -93,10 +93,8 @@ def enqueue(
         adopt(conn, spec.name, txids, who, why)
     stored = Replay.all(conn.execute(select(replays).where(c.pipeline == spec.name, among(c.txid, txids))))
     # A batch may have computed these before this request, and finds out by the time.
-    if stored:
-        conn.execute(
-            update(replays).where(c.pipeline == spec.name, among(c.txid, txids)).values(at=func.clock_timestamp())
-        )
+    if kind != "erasure" and any(each.is_whole for each in stored):
+        conn.execute(update(replays).where(*_is_queued(spec.name, txids), _IS_WHOLE).values(at=func.clock_timestamp()))
     entries, partly = (
         {(each.txid, each.kind.noun): each for each in stored},
         partly_selected(conn, spec, txids, periods),
@@ -124,7 +122,7 @@ def enqueue(
             _remove(conn, release)
         values["periods"] = to_ranges(values["periods"])
         if existing:
-            conn.execute(update(replays).where(*_is(existing)).values(**values))
+            conn.execute(update(replays).where(*_is(existing)).values(at=func.clock_timestamp(), **values))
             ids[txid] = existing.id
         else:
             new.append({"pipeline": spec.name, "txid": txid, "late": False, **values})

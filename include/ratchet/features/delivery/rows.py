@@ -28,6 +28,7 @@ from ratchet.protocol.halt_report import command_for
 from ratchet.protocol.votes import SinkVote, Voted, read_votes, rows_of, vote_from_json
 from ratchet.sinks import catalog, delta, erasures, retention
 from ratchet.sinks.port import KEPT, Rows, Sink
+from ratchet.sinks.revisions.row_changes import RowChanges
 from ratchet.sinks.schema.widening import with_stored_types
 from ratchet.sinks.totals import key_log
 from ratchet.spec.columns import Column
@@ -213,9 +214,9 @@ def _puts(
     revised = Txids.of(commit.txid for commit in commits if commit.revision)
     gaps = [gap for gap in destination_gaps.missed(conn, target) if gap.txids & revised] if revised else []
     missed = destination_gaps.txids_of(gaps)
-    txids = tuple(
-        {each.txid: None for each in commits if needs_all_keys(conn, target, sink, each.txid, each.revision, missed)}
-    )
+    whole = {each.txid for each in commits if needs_all_keys(conn, target, sink, each.txid, each.revision, missed)}
+    # The changed keys of a batch's followers are in the log of its lead.
+    txids = tuple({each.txid: None for each in commits if each.txid in whole or each.lead in whole})
     # A missed commit may have deleted keys, but a destination that was added later has never had them.
     outdated = destination_gaps.txids_of(gap for gap in gaps if gap.cause is not GapCause.ADDED)
     committed = voted_of(conn, target.pipeline, sink, commits[-1].txid) if commits else None
@@ -254,6 +255,7 @@ class _KeyedCommit:
     adds_keys: bool
     """Whether the keys of earlier revisions stay in the delta table, as after a release or for totals."""
     votes: Sequence[SinkVote]
+    lead: int | None
 
 
 def _keyed_commits(conn: Connection, pipeline: str, sink: Sink, after: int, last: int) -> list[_KeyedCommit]:
@@ -283,7 +285,8 @@ def _keyed_commits(conn: Connection, pipeline: str, sink: Sink, after: int, last
         if sink.derived_from and row.applied:
             written = [SinkVote((key_log.writer_of((row.txid, row.revision)),), row.applied.get(key_log.COUNT, 0), 0)]
         adds_keys = row.releases is not None or bool(sink.derived_from)
-        commits.append(_KeyedCommit(row.txid, row.revision, adds_keys, written))
+        lead = RowChanges.from_applied(row.applied or {}).counted_with
+        commits.append(_KeyedCommit(row.txid, row.revision, adds_keys, written, lead))
     return commits
 
 

@@ -59,7 +59,8 @@ def combine(commits: Sequence[tuple[int, RowChanges]], *, is_keyed: bool) -> Row
     """Return the union of one or more commits' changes, each given with its txid."""
     txids = {txid for txid, _ in commits}
     effective = [(txid, each) for txid, each in commits if each.changed is not False and each.counted_with not in txids]
-    if len(effective) < 2:
+    leads = {each.counted_with for _, each in effective}
+    if len(effective) < 2 or (len(leads) == 1 and None not in leads):
         return (effective or commits)[-1][1]
     parts = [each for _, each in effective]
     column = next((each.column for each in reversed(parts) if each.column), None)

@@ -70,6 +70,7 @@ def is_possible(spec: Pipeline) -> bool:
     """Whether nothing in the spec needs each transaction's commit by itself."""
     return not (
         spec.committers
+        or spec.timeout_seconds
         or spec.source.reader == "spark"
         or any(isinstance(gate, Condition) for gate in spec.gates)
         or any(is_from_connector(branch.source) for branch in spec.branches)
