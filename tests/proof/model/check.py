@@ -1,6 +1,6 @@
 """`make model`: the protocol's models searched exhaustively by spin, and wrong versions of them that must be found.
 
-There are six: the protocol, deltas written once, destinations, those of sinks with keys, direct writes, and requests.
+They cover the protocol, deltas written once, destinations, those of keyed sinks, direct writes, requests and batches.
 
 A scenario is one search through every interleaving that its settings allow. It fails on a violated assertion, on a
 line that comes to rest unfinished, or on a search that is not complete; what led there is told as a story. A plant is a
@@ -25,6 +25,7 @@ OUTSIDE = Path(__file__).with_name("outside.pml")
 KEYED = Path(__file__).with_name("keyed.pml")
 DIRECT = Path(__file__).with_name("direct.pml")
 REQUESTS = Path(__file__).with_name("requests.pml")
+BATCHES = Path(__file__).with_name("batches.pml")
 DEPTH = 100_000
 MEMORY_MB = 9_000
 """For each of the two searches that run at once."""
@@ -84,6 +85,11 @@ def requests(name: str, what: str, **settings: int) -> Scenario:
     return Scenario(f"requests-{name}", what, settings, model=REQUESTS)
 
 
+def batches(name: str, what: str, **settings: int) -> Scenario:
+    """A scenario of two runs that replay three transactions in batches, with a lagging copy."""
+    return Scenario(f"batches-{name}", what, settings, model=BATCHES)
+
+
 SCENARIOS = [
     scenario("line", "3 transactions, 3 actors, 2 tasks that die or become zombies", N=3, ACTORS=3, CRASHES=2),
     scenario("runs", "a run is lost, one is cleared at its work", N=2, CRASHES=1, LOST=1, RESUMES=1),
@@ -139,6 +145,8 @@ SCENARIOS = [
     requests(
         "cancelled", "2 runs at once; a failure, a cancellation, a clear", SLOTS=2, FAILURES=1, CANCELS=1, CLEARS=1
     ),
+    batches("queue", "2 further requests, a cancellation, a crash", REPEATS=2, CANCELS=1, CRASHES=1),
+    batches("lagging", "compaction and an erasure beside the copy", REPEATS=1, COMPACTIONS=2, ERASURES=1, CRASHES=1),
 ]
 
 PLANTS = {
@@ -258,6 +266,8 @@ PLANTS_REQUESTS = {
 }
 """The settings that each bug in requests needs besides two runs and one slot."""
 
+PLANTS_BATCHES = {120: {"CANCELS": 1}, 121: {"REPEATS": 1}, 122: {}, 123: {"ERASURES": 1}, 124: {"COMPACTIONS": 1}}
+
 
 def search(of: Scenario, plant: int = 0) -> Found:
     """Let spin search a scenario, with a mistake planted or none."""
@@ -314,6 +324,8 @@ def check_plant(number: int) -> bool:
         small = direct(f"plant {number}", words(DIRECT)[number], **{"N": 1, **PLANTS_DIRECT[number]})
     elif number in PLANTS_REQUESTS:
         small = requests(f"plant {number}", words(REQUESTS)[number], **PLANTS_REQUESTS[number])
+    elif number in PLANTS_BATCHES:
+        small = batches(f"plant {number}", words(BATCHES)[number], **PLANTS_BATCHES[number])
     elif number in PLANTS_KEYED:
         small = keyed(f"plant {number}", words(KEYED)[number], **{"N": 1, **PLANTS_KEYED[number]})
     else:
@@ -338,7 +350,7 @@ def main(names: list[str]) -> int:
             print(f"the model needs {program}; Debian: apt-get install spin gcc", file=sys.stderr)
             return 2
     models = {PROTOCOL: PLANTS, WRITTEN_ONCE: PLANTS_ONCE, OUTSIDE: PLANTS_OUTSIDE, KEYED: PLANTS_KEYED}
-    models |= {DIRECT: PLANTS_DIRECT, REQUESTS: PLANTS_REQUESTS}
+    models |= {DIRECT: PLANTS_DIRECT, REQUESTS: PLANTS_REQUESTS, BATCHES: PLANTS_BATCHES}
     for model, plants in models.items():
         assert set(words(model)) == set(plants), f"{model.name}: a plant has no scenario, or a scenario no plant"
     unknown = set(names) - {s.name for s in SCENARIOS}
