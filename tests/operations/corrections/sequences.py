@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import traceback
 from collections.abc import Iterable, Iterator
 from itertools import count, islice, product
@@ -81,6 +82,8 @@ def finish(operator: Operator) -> None:
         for step in steps[::-1]:
             assert operator.perform(*step) == COMPLETE, "the sequence has no obstacle left, but a replay failed"
         operator.maintain()
+        while advice := re.search(r"kept_records (_txid=.*?) --reason", " ".join(operator.pending())):
+            operator.perform("erase_advised", advice[1])
         assert not operator.pending(), f"the sequence has no obstacle left, but {operator.pending()}"
         assertions.check_complete(history, operator.code, operator.now)
         operator.compared["complete sequences"] += 1

@@ -230,6 +230,12 @@ class Operator(Deployment):
         assert all(self.history.orders[offset].id == key for offset in erased), f"{erased} have other keys"
         return self._finish_erasure(result, None)
 
+    def erase_advised(self, arguments: str) -> bool:
+        """Erase kept records with the conditions of a command that a message gives."""
+        result, erased = self._erase_records(dict(each.split("=") for each in arguments.split()))
+        assert erased, f"the advised conditions {arguments} select no record"
+        return self._finish_erasure(result, None)
+
     def _erase_records(self, conditions: dict[str, str]) -> tuple[Erased, set[int]]:
         history = self.history
         result = erase_records(self._ledger, self.spec, conditions, *AUDIT)
