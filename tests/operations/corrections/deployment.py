@@ -255,7 +255,7 @@ class Deployment(Sandbox):
             accepted[each.sink] |= txids if each.accepted else txids & before
         return Snapshot(
             rows={sink: Counter(map(Row.of, self.select(f"select * from {sink}"))) for sink in self.code.sinks},
-            copies={sink: self._copy(sink) for sink in filter(specs.has_destination, self.code.sinks)},
+            copies={sink: self._copy(sink) for sink in self.code.sinks if specs.has_destination(sink, self.code)},
             letters={row["offset"] for row in self.select('select "offset" from ratchet.dead_letters')},
             gaps=missing,
             accepted=accepted,

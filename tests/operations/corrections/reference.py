@@ -88,6 +88,8 @@ class Code:
     tombstones: bool = False
     routed: bool = False
     closes: bool = False
+    copies_appends: bool = True
+    """Whether the Appends have a destination, which rules out batches of replays."""
     column: str = "client"
     """The name of the customer's column."""
     fields: tuple[str, ...] = ("client",)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import traceback
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from itertools import count, islice, product
 from random import Random
 
@@ -38,7 +39,7 @@ def has_obstacles(seed: int) -> bool:
 
 def run_sequence(servers: Servers, steps: int, seed: int) -> Result:
     random, obstacles, bulk = Random(seed), has_obstacles(seed), seed % 3 == 0
-    code = _first_code(random, obstacles)
+    code = replace(_first_code(random, obstacles), copies_appends=seed % 7 < 3)
     tiny_buffers = seed % 5 < 2
     with capture_logs(), Operator(servers.postgres, code, bulk, tiny_buffers) as operator:
         operator.trace.append(f"operator = Operator(url, {code}, {bulk}, {tiny_buffers})")
@@ -154,7 +155,11 @@ def _choices(op: Operator, random: Random, obstacles: bool) -> Iterator[Choice]:
     small = tuple(tuple(_order(op, random, obstacles, day) for _ in range(random.randint(1, 3))) for _ in range(3))
     yield 3 * (len(txids) < 8), "load_several", [small]
     last = max(loaded, default=0)
-    yield 5, "replay_range", [(first, last) for first in loaded if first < last - 1 and loaded >= {*range(first, last)}]
+    yield (
+        (2 if code.copies_appends else 12),
+        "replay_range",
+        [(first, last) for first in loaded if first < last - 1 and loaded >= {*range(first, last)}],
+    )
     yield 0.8, "void", [orders]
     yield 3 * (code.closes and op.first_open_day < 2), "close_day", [()]
     yield (

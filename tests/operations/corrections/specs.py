@@ -13,8 +13,8 @@ from . import transforms
 from .reference import ORDERS, REFUNDS, Code, Order, kind_of, midnight
 
 
-def has_destination(sink: str) -> bool:
-    return kind_of(sink) in (ref.APPEND, ref.UPSERT)
+def has_destination(sink: str, code: Code) -> bool:
+    return kind_of(sink) == ref.UPSERT or (kind_of(sink) == ref.APPEND and code.copies_appends)
 
 
 def record(order: Order, *, csv: bool) -> Record:
@@ -88,7 +88,7 @@ def _format(code: Code) -> Csv | Json:
 def _sink(name: str, code: Code, renamed: dict[str, str]) -> Sink:
     key, customer = "id string not null", f"{code.column} string"
     columns = f"{customer}, amount bigint, paid_at timestamp"
-    options = {"renamed": renamed, "to": [Table(name, database="warehouse")] if has_destination(name) else []}
+    options = {"renamed": renamed, "to": [Table(name, database="warehouse")] if has_destination(name, code) else []}
     match kind_of(name):
         case ref.APPEND:
             columns += ", coupon int" * code.has_coupon + ", region string" * bool(code.region)

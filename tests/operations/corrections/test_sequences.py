@@ -128,6 +128,15 @@ def test_corrections_change_only_the_selected_records(postgres):
         assert operator.now.stale == {1} and operator.verify() == []
 
 
+@pytest.mark.slow
+def test_batch_can_be_corrected_in_part(postgres):
+    loads = ("load_several", (ANN, ANN._replace(paid=1)), (BOB,), (ANN._replace(amount=2), BOB._replace(paid=1)))
+    with Operator(postgres.ledger_url, replace(KEYED, copies_appends=False)) as operator:
+        steps = [loads, FEE, ("replay_range", 1, 3), RATE, ("backfill", 1), ("erase_customer", "bob")]
+        assert [operator.perform(*step) for step in steps] == [COMPLETE] * 6, "\n".join(operator.trace)
+        assert operator.compared["followers"] == 2 and operator.verify() == []
+
+
 @pytest.mark.all
 def test_erasure_reads_each_record_with_the_format_of_its_result(postgres):
     corrected, outdated = Order("a", topic=REFUNDS, seller="ann"), Order("b", seller="ann", paid=1)
