@@ -186,7 +186,7 @@ PLANTS = [
     plant(
         "a revision does not look at keys that it has no more",
         "sinks/upsert.py",
-        "            before = self._last(same_key, txid.between(of.since, of.txid))",
+        "            before = self._last(same_key, txid.between(of.since, of.last_txid))",
         "            before = self._last(same_key, txid == of.txid)",
     ),
     plant(

@@ -1,5 +1,8 @@
 """Checks the results of followers as a slice's writer, vote and gates would."""
 
+# PyArrow has no type annotations.
+# pyright: reportUnknownMemberType=false, reportMissingTypeStubs=false
+
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
