@@ -191,6 +191,8 @@ def test_changes_to_the_queue_during_a_batch_count(postgres, action, expected):
                 (replay.cancel_range if action == "cancel" else replay.ask)(box._ledger, box.spec, 3, 3, *AUDIT)
 
         runner = box.backfill(1)
+        # After this, a repeated request changes nothing but the time of the queue entry.
+        replay.ask(box._ledger, box.spec, 3, 3, *AUDIT)
         runner.begin()
         runner.work(process, box._open, compute=computing_in(box))
         assert dict(pairs(box, "rows"))[2] == expected
